@@ -38,17 +38,19 @@ def how() -> str:
 _libc = ctypes.CDLL(None)
 
 
-def _call(name: str, result: Any, *arguments: Any) -> Any:
-    function = getattr(_libc, name)
+def c_function(function: Any, result: Any, *arguments: Any) -> Any:
+    """Give a function of a C library its types."""
     function.restype, function.argtypes = result, arguments
     return function
 
 
-epoll_wait: Final = _call("epoll_wait", ctypes.c_int, ctypes.c_int, ctypes.c_void_p, ctypes.c_int, ctypes.c_int)
-recv: Final = _call("recv", ctypes.c_ssize_t, ctypes.c_int, ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
-send: Final = _call("send", ctypes.c_ssize_t, ctypes.c_int, ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
-poll: Final = _call("poll", ctypes.c_int, ctypes.c_void_p, ctypes.c_ulong, ctypes.c_int)
-clock_gettime: Final = _call("clock_gettime", ctypes.c_int, ctypes.c_int, ctypes.c_void_p)
+epoll_wait: Final = c_function(
+    _libc.epoll_wait, ctypes.c_int, ctypes.c_int, ctypes.c_void_p, ctypes.c_int, ctypes.c_int
+)
+recv: Final = c_function(_libc.recv, ctypes.c_ssize_t, ctypes.c_int, ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
+send: Final = c_function(_libc.send, ctypes.c_ssize_t, ctypes.c_int, ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
+poll: Final = c_function(_libc.poll, ctypes.c_int, ctypes.c_void_p, ctypes.c_ulong, ctypes.c_int)
+clock_gettime: Final = c_function(_libc.clock_gettime, ctypes.c_int, ctypes.c_int, ctypes.c_void_p)
 
 EVENT_WORDS: Final = 3 if platform.machine() == "x86_64" else 4
 """An epoll_event in words of 32 bits; the descriptor is the last but one. [epoll_event(3type)]"""

@@ -32,6 +32,7 @@ from benchmarks.compiled import (
     recv,
     send,
 )
+from benchmarks.tls import WANT_READ, ssl_error, ssl_read, ssl_write
 
 Write = Callable[[Bytes, int, Bytes, Bytes, int, int, int, int], int]
 Take = Callable[[Bytes, int, Numbers, Bytes, int], tuple[int, int, int]]
@@ -60,6 +61,8 @@ class Lines(NamedTuple):
     """All connections; one row each."""
 
     sockets: npt.NDArray[np.int32]
+    tls: Numbers
+    """See `EncryptedSocket.tls`; 0: clear text."""
     heads: Bytes
     turns: Numbers
     sent: Numbers
@@ -117,7 +120,13 @@ def exchange(
         for event in range(ready):
             line = line_of[events[event * EVENT_WORDS + EVENT_WORDS - 2]]
             inbox, held = lines.inboxes[line], int(lines.held[line])
-            got = recv(lines.sockets[line], inbox.ctypes.data + held, len(inbox) - held, 0)
+            tls = int(lines.tls[line])
+            if tls:
+                got = ssl_read(tls, inbox.ctypes.data + held, len(inbox) - held)
+                if got <= 0 and ssl_error(tls, got) == WANT_READ:
+                    continue
+            else:
+                got = recv(lines.sockets[line], inbox.ctypes.data + held, len(inbox) - held, 0)
             if got <= 0:
                 return CLOSED, line, answered, 0.0
             end = held + got
@@ -164,9 +173,12 @@ def ask(
         sent_at[line, number % sent_at.shape[1]] = moment
     lines.sent[line] = first + count
     lines.owing[line] = 0
-    at = 0
+    at, tls = 0, int(lines.tls[line])
     while at < end:
-        sent = send(lines.sockets[line], out.ctypes.data + at, end - at, MSG_NOSIGNAL)
+        if tls:
+            sent = ssl_write(tls, out.ctypes.data + at, end - at)
+        else:
+            sent = send(lines.sockets[line], out.ctypes.data + at, end - at, MSG_NOSIGNAL)
         if sent > 0:
             at += sent
         elif not _is_writable(lines.sockets[line], patience_ms):

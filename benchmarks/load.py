@@ -10,6 +10,7 @@ import select
 import socket
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import ClassVar, NamedTuple
 
 import numpy as np
@@ -17,6 +18,7 @@ import numpy as np
 from benchmarks.compiled import Bytes, ragged, table
 from benchmarks.exchange import CLOSED, DONE, NO, OVERTAKEN, OWED_MAX, SILENT, STRAY, Lines, Wire, exchange
 from benchmarks.sample import Sample
+from benchmarks.tls import EncryptedSocket
 
 REQUEST_TIMEOUT_S = 30.0
 CONNECT_AT_ONCE = 32
@@ -78,18 +80,23 @@ class Session(ABC):
     answers_bytes_max: ClassVar[int] = 65536
     """So much can arrive before an answer is complete, and more."""
 
-    def __init__(self, address: tuple[str, int], timeout_s: float, bodies: Bytes, turn: int) -> None:
+    def __init__(
+        self, address: tuple[str, int], timeout_s: float, bodies: Bytes, turn: int, certificate: Path | None = None
+    ) -> None:
         """Dial.
 
         Args:
             bodies: what requests end with, as `ragged` makes them; they go round.
             turn: with which of them to begin.
+            certificate: to show; None: the connection is in clear text.
 
         Raises:
             OSError: nobody is there.
         """
         self.socket = socket.create_connection(address, timeout=timeout_s)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if certificate is not None:
+            self.socket = EncryptedSocket(self.socket, certificate)
         self.bodies = bodies
         self.turn = turn
         self.head = b""
@@ -220,6 +227,7 @@ def run(sessions: Sequence[Session], outstanding: int, seconds: float, patience_
     count, one = len(sessions), sessions[0]
     lines = Lines(
         sockets=np.array([session.socket.fileno() for session in sessions], np.int32),
+        tls=np.array([getattr(session.socket, "tls", 0) for session in sessions], np.int64),
         heads=table([session.head for session in sessions]),
         turns=np.array([session.turn for session in sessions], np.int64),
         sent=np.array([session.sent for session in sessions], np.int64),

@@ -28,7 +28,7 @@ from rich.console import Console
 from benchmarks.load import KEYS, Load
 from benchmarks.options import COUNT, LENGTH, PLACE
 from benchmarks.peers.etcd import Etcd
-from benchmarks.peers.ours import Ours
+from benchmarks.peers.ours import Ours, OursEncrypted
 from benchmarks.peers.system import PeerError, WireSystem
 from benchmarks.peers.zookeeper import ZooKeeper
 from benchmarks.profile import threads_of
@@ -81,15 +81,9 @@ def cpu_us(pid: int) -> float:
     return sum(thread.cpu_ns for thread in threads_of(pid).values()) / 1e3
 
 
-class Encrypted(Ours):
-    """As people use it, who change nothing."""
-
-    security = "tls"
-
-
 def ours(place: Path, seconds: float, rounds: int) -> Costs:
     """`bankclient --bench`, in turns with two clusters: one that is encrypted, and one that is not."""
-    systems = {"bankclient": Encrypted(3), "bankclient, clear text": Ours(3)}
+    systems = {"bankclient": OursEncrypted(3), "bankclient, clear text": Ours(3)}
     costs: Costs = {(name, shown): [] for shown, _, _ in OURS for name in systems}
     try:
         for system in systems.values():

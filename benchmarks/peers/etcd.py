@@ -13,6 +13,8 @@ from benchmarks.load import KEYS, Load
 from benchmarks.peers.daemons import PINNED, Daemons, place
 from benchmarks.peers.grpc import GET_HEADERS, PUT_HEADERS, GrpcSession, call, put_message, range_message
 from benchmarks.peers.system import Address, PeerError, WireSystem
+from paxos_twisted.authority import issue
+from paxos_twisted.identity import read
 from paxos_twisted.lab.local.ports import free_ports
 
 
@@ -33,6 +35,9 @@ class Etcd(WireSystem):
 
     name = "etcd"
     title = "etcd"
+    scheme = "http"
+    certificate: Path | None = None
+    """Of clients."""
 
     def __init__(self, nodes: int = 3) -> None:
         super().__init__(nodes)
@@ -57,7 +62,7 @@ class Etcd(WireSystem):
     def settings(self) -> list[str]:
         return [
             "all defaults: the log is synced before it is spoken of; no history is compacted",
-            "Put and linearizable Range over gRPC (plain HTTP/2, headers indexed), every connection at the leader",
+            "Put and linearizable Range over gRPC (HTTP/2, headers indexed), every connection at the leader",
         ]
 
     def command(self) -> str:
@@ -73,9 +78,9 @@ class Etcd(WireSystem):
             self._start(node)
         self._wait_ready()
 
-    def _start(self, node: int) -> None:
-        client, peer = (f"http://{place(ports, node)}" for ports in (self._client_ports, self._peer_ports))
-        everyone = ",".join(f"n{i}=http://{place(self._peer_ports, i)}" for i in self._peer_ports)
+    def _start(self, node: int, *options: str) -> None:
+        client, peer = (f"{self.scheme}://{place(ports, node)}" for ports in (self._client_ports, self._peer_ports))
+        everyone = ",".join(f"n{i}={self.scheme}://{place(self._peer_ports, i)}" for i in self._peer_ports)
         self._daemons.start(
             node,
             [
@@ -84,6 +89,7 @@ class Etcd(WireSystem):
                 *("--listen-client-urls", client, "--advertise-client-urls", client),
                 *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer),
                 *("--initial-cluster", everyone, "--initial-cluster-token", "bench", "--initial-cluster-state", "new"),
+                *options,
             ],
         )
 
@@ -111,7 +117,9 @@ class Etcd(WireSystem):
         return {node: ("127.0.0.1", port) for node, port in self._client_ports.items()}
 
     def dial(self, address: Address, timeout_s: float, load: Load, first: int) -> GrpcSession:
-        return GrpcSession(address, timeout_s, _calls(load._replace(connections=1, outstanding=1)), first)
+        return GrpcSession(
+            address, timeout_s, _calls(load._replace(connections=1, outstanding=1)), first, self.certificate
+        )
 
     def _health(self, node: int) -> bool | None:
         """True, or None."""
@@ -127,6 +135,9 @@ class Etcd(WireSystem):
 
     def _ask(self, node: int, method: str, path: str) -> dict[str, Any] | None:
         connection = http.client.HTTPConnection("127.0.0.1", self._client_ports[node], timeout=5)
+        if self.certificate is not None:
+            tls = read(self.certificate).dials
+            connection = http.client.HTTPSConnection(connection.host, connection.port, timeout=5, context=tls)
         try:
             connection.request(method, path, b"{}" if method == "POST" else None)
             answer = json.load(connection.getresponse())
@@ -137,3 +148,26 @@ class Etcd(WireSystem):
         if not isinstance(answer, dict):
             raise PeerError(f"etcd answers {path} with {answer!r}")
         return answer
+
+
+class EtcdEncrypted(Etcd):
+    """The same with TLS, and certificates like ours."""
+
+    name = "etcd-tls"
+    title = "etcd (TLS)"
+    scheme = "https"
+
+    def settings(self) -> list[str]:
+        return [*super().settings(), "TLS 1.3 with certificates on both sides, for clients and between nodes"]
+
+    def _start(self, node: int, *options: str) -> None:
+        certs = self._directory / "certs"
+        issue(certs, "bench", {node: ["127.0.0.1"]})
+        self.certificate = certs / "operator.crt"
+        words = (
+            f"cert-file={certs}/node-{node}.crt",
+            f"key-file={certs}/node-{node}.key",
+            f"trusted-ca-file={certs}/ca.crt",
+            "client-cert-auth",
+        )
+        super()._start(node, *options, *(side + word for side in ("--", "--peer-") for word in words))

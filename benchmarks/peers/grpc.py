@@ -6,6 +6,7 @@ is a failure. [RFC 9113; RFC 7541; PROTOCOL-HTTP2.md of gRPC]
 """
 
 import struct
+from pathlib import Path
 from typing import Final
 
 from benchmarks.compiled import Bytes, Numbers, compiled, number_at, put_bytes, put_number, ragged
@@ -159,14 +160,16 @@ class GrpcSession(Session):
 
     wire = Wire(write_calls, take_answers)
 
-    def __init__(self, address: tuple[str, int], timeout_s: float, calls: Bytes, turn: int) -> None:
+    def __init__(
+        self, address: tuple[str, int], timeout_s: float, calls: Bytes, turn: int, certificate: Path | None = None
+    ) -> None:
         """Dial.
 
         Args:
             calls: `call` of the keys to go round.
             turn: with which of them to begin.
         """
-        super().__init__(address, timeout_s, calls, turn)
+        super().__init__(address, timeout_s, calls, turn, certificate)
         self.socket.sendall(opening())
         self._authority = f"{address[0]}:{address[1]}"
 

@@ -56,7 +56,7 @@ class Ours(WireSystem):
     application = "bank"
     session: type[PaxosSession] = PaxosSession
     security = "clear"
-    """As those speak with whom we compare ourselves, and the load generator here."""
+    """As those speak with whom we compare ourselves."""
 
     def __init__(self, nodes: int = 3) -> None:
         super().__init__(nodes)
@@ -134,11 +134,23 @@ class Ours(WireSystem):
     def dial(self, address: Address, timeout_s: float, load: Load, first: int) -> PaxosSession:
         kind = SeriesSession if load.batch > 1 else self.session
         requests = self.requests(load._replace(connections=1, outstanding=1))
-        return kind(address, timeout_s, CLUSTER, self.application, requests, first)
+        certificate = self.cluster.config.certs / "operator.crt" if self.security == "tls" else None
+        return kind(address, timeout_s, CLUSTER, self.application, requests, first, certificate)
 
     def requests(self, load: Load) -> Bytes:
         """What clients ask, for `PaxosSession`."""
         return _transactions(load)
+
+
+class OursEncrypted(Ours):
+    """As people use it who change nothing."""
+
+    name = "ours-tls"
+    title = "Paxos-Twisted (TLS)"
+    security = "tls"
+
+    def settings(self) -> list[str]:
+        return ["all defaults: TLS 1.3 with certificates on both sides", *super().settings()[1:]]
 
 
 class OursKv(Ours):

@@ -7,6 +7,7 @@ Several at once share a frame (Bundle), as our client library sends them.
 import secrets
 import struct
 from collections.abc import Iterable
+from pathlib import Path
 
 import msgspec
 
@@ -180,7 +181,14 @@ class PaxosSession(Session):
     """How old answers to reads may be, as a byte of msgpack."""
 
     def __init__(
-        self, address: tuple[str, int], timeout_s: float, cluster: str, application: str, bodies: Bytes, turn: int
+        self,
+        address: tuple[str, int],
+        timeout_s: float,
+        cluster: str,
+        application: str,
+        bodies: Bytes,
+        turn: int,
+        certificate: Path | None = None,
     ) -> None:
         """Dial.
 
@@ -188,7 +196,7 @@ class PaxosSession(Session):
             bodies: `deposits`, `puts`, or `series` of such.
             turn: with which of them to begin.
         """
-        super().__init__(address, timeout_s, bodies, turn)
+        super().__init__(address, timeout_s, bodies, turn, certificate)
         self._client = ClientId(secrets.randbits(62))  # unique for ever
         self.socket.sendall(frame(_encode(ClientHello(PROTOCOL_VERSION, cluster, application, self._client))))
 

@@ -1,7 +1,7 @@
 """All systems, by name."""
 
-from benchmarks.peers.etcd import Etcd
-from benchmarks.peers.ours import Ours, OursKv, OursOld
+from benchmarks.peers.etcd import Etcd, EtcdEncrypted
+from benchmarks.peers.ours import Ours, OursEncrypted, OursKv, OursOld
 from benchmarks.peers.pysyncobj import (
     PySyncObjInside,
     PySyncObjJournal,
@@ -18,7 +18,9 @@ ALL: dict[str, type[System]] = {
         Ours,
         OursKv,
         OursOld,
+        OursEncrypted,
         Etcd,
+        EtcdEncrypted,
         ZooKeeper,
         PySyncObjSynced,
         PySyncObjMemory,
