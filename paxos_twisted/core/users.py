@@ -95,8 +95,6 @@ class Users:
         """Called when rows have changed."""
         self.waiting: dict[str, Callable[[Outcome], object]] = {}
         """Who waits here for a change, by its `word`."""
-        self.asking: set[int] = set()
-        """Who has asked this node for something lately."""
         self._numbers: dict[str, int] = {}
 
     def take_over(self) -> None:

@@ -80,7 +80,7 @@ class ClientStream:
 
     def on_frames(self, frames: Iterator[bytes]) -> None:
         """Take requests."""
-        self._port.on_frames(self, frames)
+        self._port.arrivals.on_frames(self, frames)
 
     def on_bad_stream(self, text: str) -> None:
         """Say so and close. What came before it counts."""
@@ -147,7 +147,7 @@ class ClientStream:
         if not is_waiting and self.unread is not None and not self.is_over:
             unread, self.unread = self.unread, None
             try:
-                self._port.cut_some(self, *unread)
+                self._port.arrivals.on_frames(self, *unread)
             except FrameError as error:
                 self.on_bad_stream(str(error))
         self._read_or_not()

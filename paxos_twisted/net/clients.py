@@ -4,40 +4,33 @@ read, read, read …  →  take_in()  →  the driver: one run  …  decided  �
 """
 
 import secrets
-from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import partial
-from itertools import pairwise
 from typing import Any, Final, Protocol
 
 import msgspec
 from twisted.logger import Logger
 
-from paxos_twisted.core.application import Application, pricing
-from paxos_twisted.core.command import Command, Series, request_type, split_run
+from paxos_twisted.core.application import Application
+from paxos_twisted.core.command import Command, Series, request_type
 from paxos_twisted.core.events import failure_text
 from paxos_twisted.core.sessions import Refusal
 from paxos_twisted.core.users import Users, user_of
 from paxos_twisted.identity import Stranger
 from paxos_twisted.limits import (
-    BYTES_PER_PRICE,
     CLIENT_FRAME_BYTES_MAX,
     CLIENT_SILENCE_S,
-    COMMAND_BYTES_MAX,
     LIMITS,
-    PRICE_FOR_LITTLE,
-    PRICE_OF_LITTLE,
-    SERIES_PER_PRICE,
     Limits,
 )
+from paxos_twisted.net.arrivals import SERIES, Arrivals, AskedReads
 from paxos_twisted.net.client_stream import RETRY_AFTER_MS, Arrival, Caller, ClientStream
 from paxos_twisted.net.connections import Connections
 from paxos_twisted.net.delay import AnswerDelay
 from paxos_twisted.net.feeds import Feeds
 from paxos_twisted.net.framing import FrameConnection, notice_silence
 from paxos_twisted.net.greeting import LocalNode
-from paxos_twisted.net.line import Frame, Line
 from paxos_twisted.net.log_in import LogIn
+from paxos_twisted.net.shares import DECISION_S
 from paxos_twisted.types import NO_NODE, ClientId, NodeId, Slot
 from paxos_twisted.wire.client import (
     Answer,
@@ -52,9 +45,6 @@ from paxos_twisted.wire.client import (
     Refused,
     Reply,
     Unfollow,
-    body_of,
-    bundle_of,
-    reads_of,
     refused,
     reply_to,
 )
@@ -62,9 +52,6 @@ from paxos_twisted.wire.handshake import PROTOCOL_VERSION, ClientHello, ClientWe
 from paxos_twisted.wire.lines import LineReader
 
 _log = Logger()
-
-SERIES: Final = "series"
-"""What metrics call the operation of a request that is a series."""
 
 WORKING: Final = msgspec.msgpack.encode(AnswerBundle(()))
 """No answer yet, but what was asked is being worked on."""
@@ -78,19 +65,6 @@ SESSION_BYTES: Final = 400
 FOLLOWER_BYTES: Final = 700
 """The same of a topic that is followed."""
 
-TAKEN_AT_ONCE: Final = 1024
-"""Requests, roughly, after which the driver is asked again whether it takes more."""
-
-CUT_AT_ONCE: Final = 32
-"""Frames of a connection that are looked at in one turn. (Programs of ours put all that they ask for into one.) One
-read may bring 6000, and thousands of connections may be read in a turn: to cut them all would take seconds."""
-
-BYTES_PER_LOOK: Final = 64
-"""So many bytes of requests cost as much to decode, and to cut if need be, as a command costs altogether."""
-
-PORTION: Final = 64
-"""A frame that costs too much is cut into smaller ones, which cost about as much or hold one request."""
-
 
 class Requests(Protocol):
     """The driver, as the client port sees it. Nothing in it raises."""
@@ -99,6 +73,11 @@ class Requests(Protocol):
     def room(self) -> int:
         """What the next requests may cost (see `Application.price`). 0 or less: only those that cost PRICE_OF_LITTLE at
         most are taken, until it is -PRICE_FOR_LITTLE."""
+        ...
+
+    @property
+    def open_price(self) -> int:
+        """What the requests cost that were taken and are not done."""
         ...
 
     @property
@@ -124,7 +103,7 @@ class Requests(Protocol):
         """The same for a series."""
         ...
 
-    def on_reads(self, asked: "AskedReads") -> None:
+    def on_reads(self, asked: AskedReads) -> None:
         """Take reads that need no slot: either `answer` or `turn_away` follows."""
         ...
 
@@ -169,31 +148,6 @@ class ClientMetrics(Protocol):
     def client_request_duration(self) -> Mapping[str, Times]:
         """From the arrival of a request that was answered to its answer, by operation."""
         ...
-
-
-class AskedReads:
-    """Reads that came in one turn, of any clients, until they are answered: see `paxos_twisted.replica.reads`."""
-
-    __slots__ = ("age_ms", "port", "price", "reads", "streams", "times")
-
-    def __init__(self, port: "ClientPort", age_ms: int) -> None:
-        self.port = port
-        self.age_ms = age_ms
-        self.price = 0
-        self.reads: list[Read[Any]] = []
-        self.streams: list[ClientStream] = []
-        """Of each, where it came from …"""
-        self.times: list[float] = []
-        """… and when."""
-
-    def answer(self, results: Sequence[Any]) -> None:
-        """Tell the results."""
-        self.port.answer_reads(self, results)
-
-    def turn_away(self, direction: Callable[[int, int], Reply]) -> None:
-        """Send the clients elsewhere."""
-        for read, stream in zip(self.reads, self.streams, strict=True):
-            self.port.turn_away(stream, self.port.application.op_name(read.op), direction(read.client, read.seq))
 
 
 class ClientPort:
@@ -242,7 +196,6 @@ class ClientPort:
         self.takes_reads = takes_reads
         if takes_reads:
             frame_type |= Reads[application.op_type]  # type: ignore[name-defined]
-        self.price = pricing(application)
         self.metrics = metrics
         self.feeds: Feeds | None = None
         """Who follows what; None when the application has no feeds."""
@@ -261,15 +214,10 @@ class ClientPort:
         connections.room.holds = self._holds
         self._addresses = addresses
         self._applied = applied
-        self._arrived: deque[tuple[ClientStream, bytes, float]] = deque()  # frames, and when they were read
-        self._asked: dict[int, AskedReads] = {}  # of this turn, by the age that is allowed
-        self._line = Line()  # what has to wait, because the driver has enough to do
+        self.arrivals = Arrivals(self, limits)
+        self.take_in = self.arrivals.take_in
         self._turn = connections.turn
-        self._read_in = -1  # the turn in which a frame was read last, and when its first one was
-        self._read_at = 0.0
         self._reassured_at = 0.0
-        self._taking_in = -1  # the turn in which something was taken in last, and what else may be looked at in it
-        self._left = 0
         self._has_answered = False  # since then
         self._writes_done = 0  # until then
 
@@ -339,7 +287,7 @@ class ClientPort:
         """A connection has ended."""
         if stream in self.streams:
             del self.streams[stream]
-        self._line.forget(stream)
+        self.arrivals.forget(stream)
         if self.feeds is not None:
             self.feeds.forget(stream)
         callers = self.callers
@@ -350,292 +298,13 @@ class ClientPort:
 
     def _holds(self) -> Iterator[tuple[FrameConnection, int]]:
         """What is kept for connections beside what they hold themselves, see `Room.holds`."""
-        for stream, payload, _ in self._arrived:
-            yield stream.connection, len(payload)
-        for stream, frames in self._line.frames.items():
-            yield stream.connection, sum(len(frame.payload) for frame in frames)
+        yield from self.arrivals.holds()
         for stream in self.streams:
             yield stream.connection, SESSION_BYTES * len(stream.clients)
         if self.feeds is not None:
             for reader, topics in self.feeds.readers.items():
                 assert isinstance(reader, ClientStream)
                 yield reader.connection, sum(FOLLOWER_BYTES + 4 * len(topic) for topic in topics)
-
-    # Requests
-
-    def on_frames(self, stream: ClientStream, frames: Iterator[bytes]) -> None:
-        """Put aside what a client has sent, until everything that came in this turn has been read."""
-        turn = self._turn
-        if self._read_in != turn.turns:
-            self._read_in = turn.turns
-            self._read_at = self.connections.clock.seconds()
-            turn.soon()
-        self.cut_some(stream, frames, self._read_at)
-
-    def cut_some(self, stream: ClientStream, frames: Iterator[bytes], time: float) -> None:
-        """Put aside the next frames that a connection has brought at `time`."""
-        arrived = self._arrived
-        most = len(arrived) + CUT_AT_ONCE
-        payload = None
-        for payload in frames:
-            arrived.append((stream, payload, time))
-            if len(arrived) == most:
-                stream.unread = frames, time
-                self._stand_in_line()  # so it is not read, and told when these were taken
-                break
-        if payload is not None:
-            stream.is_used()
-
-    def take_in(self) -> None:
-        """Hand what has arrived to the driver, as far as it takes it. Called before and after each flush.
-
-        In one turn only so much is looked at, whatever becomes of it: a frame may be too dear to be taken as it is, and
-        a node that takes no commands must tell each client so.
-        """
-        if self._taking_in != self._turn.turns:
-            self._taking_in, self._left = self._turn.turns, self._limits.price_open
-        line, waiting = self._line, self._line.frames
-        while self._arrived or waiting:
-            room = self.requests.room
-            if waiting or room <= 0 or self._left <= 0:
-                self._stand_in_line()
-            if self._left <= 0:
-                self._turn.soon()
-                return
-            if room > 0:
-                self._take_some(room)
-            elif room > -PRICE_FOR_LITTLE and line.next_price <= PRICE_OF_LITTLE:
-                self._take_some(room + PRICE_FOR_LITTLE, are_little=True)
-            else:
-                return
-
-    def _stand_in_line(self) -> None:
-        """Somebody waits, so whoever comes now does, too."""
-        for stream, payload, time in self._arrived:
-            self._line.add(
-                stream, Frame(payload, time, min(PORTION // 4 + len(payload) // 32, self._limits.price_at_once))
-            )
-        self._arrived.clear()
-
-    def _take_some(self, room: int, *, are_little: bool = False) -> None:
-        """Check the next requests, and hand them over together; no more than there is room for."""
-        arrived, line, callers, decode = self._arrived, self._line, self.callers, self.decode
-        operation_name, read_types = self.application.op_name, self.application.read_types
-        waiting, price_of, mask, asking = line.frames, self.price, self.mask, self.users.asking
-        arrivals: dict[str, Arrival] = {}
-        bodies: list[bytes] = []
-        commands: list[Command[Any]] = []
-        total = looked = 0
-        series: Series[Any] | None = None
-        room = min(room, TAKEN_AT_ONCE)
-        while total < room and looked < self._left:
-            if waiting:
-                if are_little and line.next_price > PRICE_OF_LITTLE:
-                    break
-                taken = line.take()
-                if taken is None:
-                    continue
-                stream, (body, time, expected) = taken
-            elif arrived:
-                stream, body, time = arrived.popleft()
-                expected = self._limits.price_at_once
-            else:
-                break
-            if stream.is_over:
-                line.forget(stream)
-                continue
-            asking.add(stream.user)
-            looked += len(body) // BYTES_PER_LOOK
-            try:
-                message = decode(body)
-                if type(message) is Bundle:
-                    body = body_of(body)
-            except Exception as error:  # whatever a decoder may find to raise: it is the stream's fault, not ours
-                stream.fail(f"this is no request of the application {self.application.name!r}: {error}")
-                continue
-            several: Sequence[Command[Any]]
-            if type(message) is Command:
-                several = (message,)
-            elif type(message) is Bundle:
-                stream.bundles = True
-                several = message.commands
-            elif type(message) is Reads:
-                total += self._take_reads(stream, body, message, time, expected)
-                continue
-            elif type(message) is Series:
-                series = message
-                break
-            else:
-                looked += 1
-                stream.follow(message)
-                continue
-            try:
-                size = len(body)
-                price = len(several) + size // BYTES_PER_PRICE if price_of is None else self._price_of(body, several)
-                if price > expected:
-                    if all(stream.speak_for(client) for client in {command.client for command in several}):
-                        is_one = type(message) is Command
-                        raws = split_run(body, len(several))
-                        line.put_back(
-                            stream,
-                            [Frame(body, time, price)] if is_one else self._cut(raws, several, time, bundle_of),
-                        )
-                        self._stand_in_line()
-                    continue
-                total += price
-                if self.is_draining or size > COMMAND_BYTES_MAX:
-                    body, several = self._select(stream, body, several)
-                last = -1
-                for command in several:
-                    client = command.client
-                    if client != last:
-                        caller = callers.get(client ^ mask)
-                        if caller is None or caller.stream is not stream:
-                            caller = stream.speak_for(client)
-                            if caller is None:
-                                break
-                        last, open_requests = client, caller.open
-                    operation = operation_name(command.op)
-                    may_repeat = type(command.op) in read_types
-                    arrival = arrivals.get(operation)
-                    if arrival is None or arrival.time != time or arrival.is_reread != may_repeat:
-                        assert operation in self.metrics.client_request_duration
-                        arrival = arrivals[operation] = Arrival(operation, time, is_reread=may_repeat)
-                    open_requests[command.seq] = arrival
-                else:
-                    bodies.append(body)
-                    commands += several
-            except Exception as error:
-                self.on_failure(error, several)
-                stream.fail(f"the application {self.application.name!r} has failed at this request")
-        line.settle()
-        self._left -= looked + total
-        if self._asked:
-            self._hand_over_reads()
-        if commands:
-            if self.listener is not None:
-                self.listener.on_asked(commands)
-            self.requests.on_requests(b"".join(bodies), commands, total)
-        if series is not None:  # it may take as long as thousands of them: those that came first go first
-            self._take_series(stream, body, series, time)
-
-    def _take_reads(self, stream: ClientStream, body: bytes, message: Reads[Any], time: float, expected: int) -> int:
-        """Put reads with the others of this turn. Returns what they cost; 0: they are not taken, or not now."""
-        reads, is_read = message.reads, self.application.is_read
-        try:
-            for read in reads:
-                if stream.user and user_of(read.client) != stream.user:
-                    stream.fail(f"session {read.client} belongs to another user")
-                    return 0
-                if not is_read(read.op):
-                    stream.fail("among these reads is an operation that may write")
-                    return 0
-            price = self._price_of(body, reads)
-            if price > expected:
-                frames = [Frame(body, time, price)]
-                if len(reads) > 1:
-                    raws = [self.encode(read) for read in reads]
-                    frames = self._cut(raws, reads, time, partial(reads_of, message.age_ms))
-                self._line.put_back(stream, frames)
-                self._stand_in_line()
-                return 0
-        except Exception as error:
-            self.on_failure(error, reads)
-            stream.fail(f"the application {self.application.name!r} has failed at this request")
-            return 0
-        count = len(reads)
-        if count > 1:
-            stream.bundles = True
-        asked = self._asked.get(message.age_ms)
-        if asked is None:
-            asked = self._asked[message.age_ms] = AskedReads(self, message.age_ms)
-        asked.reads += reads
-        asked.streams += (stream,) * count
-        asked.times += (time,) * count
-        asked.price += price
-        if asked.price >= PORTION:
-            self._hand_over_reads()
-        return price
-
-    def _hand_over_reads(self) -> None:
-        asked, self._asked = self._asked, {}
-        for one in asked.values():
-            if self.is_draining:
-                one.turn_away(self._stopping)
-            else:
-                if self.listener is not None:
-                    self.listener.on_asked(one.reads)
-                self.requests.on_reads(one)
-
-    def _price_of(self, body: bytes, commands: Sequence[Command[Any] | Read[Any]]) -> int:
-        price = self.price
-        count = len(commands) if price is None else sum([price(command.op) for command in commands])
-        return count + len(body) // BYTES_PER_PRICE
-
-    def _cut(
-        self,
-        raws: Sequence[bytes],
-        commands: Sequence[Command[Any] | Read[Any]],
-        time: float,
-        frame_of: Callable[[Sequence[bytes]], bytes],
-    ) -> list[Frame]:
-        """The frames that a client would have sent that asks for little at a time."""
-        price_of = self.price
-        prices = [1] * len(raws) if price_of is None else [price_of(command.op) for command in commands]
-        ends: list[int] = []
-        price = 0
-        for index, (raw, one) in enumerate(zip(raws, prices, strict=True)):
-            price += one + len(raw) // BYTES_PER_PRICE
-            if price > PORTION and index:
-                ends.append(index)
-                price = one
-        frames: list[Frame] = []
-        for start, stop in pairwise((0, *ends, len(raws))):
-            body = frame_of(raws[start:stop])  # as a whole, so that it is not found to cost more and cut again
-            frames.append(Frame(body, time, sum(prices[start:stop]) + len(body) // BYTES_PER_PRICE))
-        return frames
-
-    def _take_series(self, stream: ClientStream, body: bytes, series: Series[Any], time: float) -> None:
-        caller = self.callers.get(series.client ^ self.mask)
-        if caller is None or caller.stream is not stream:
-            caller = stream.speak_for(series.client)
-        if caller is None:
-            return
-        if self.is_draining or len(body) > COMMAND_BYTES_MAX:
-            self._turn_down(series.client, series.seq, len(body))
-            return
-        caller.open[series.seq] = Arrival(SERIES, time)
-        self._left -= len(series.ops) // SERIES_PER_PRICE
-        if self.listener is not None:
-            self.listener.on_asked((series,))
-        self.requests.on_series(body, series)
-
-    def _select(
-        self, stream: ClientStream, body: bytes, commands: Sequence[Command[Any]]
-    ) -> tuple[bytes, Sequence[Command[Any]]]:
-        """Answer those of the commands that may not be taken, and return the others; nothing, if the stream fails."""
-        raws: list[bytes] = []
-        taken: list[Command[Any]] = []
-        for raw, command in zip(split_run(body, len(commands)), commands, strict=True):
-            if len(raw) <= COMMAND_BYTES_MAX and not self.is_draining:
-                raws.append(raw)
-                taken.append(command)
-                continue
-            if stream.speak_for(command.client) is None:
-                return b"", ()
-            self._turn_down(command.client, command.seq, len(raw))
-        return b"".join(raws), taken
-
-    def _turn_down(self, client: ClientId, seq: int, size: int) -> None:
-        reply: Reply
-        if size > COMMAND_BYTES_MAX:
-            reply = Refused(client, seq, "invalid", f"a request of {size} bytes; {COMMAND_BYTES_MAX} are allowed")
-        else:
-            reply = self._stopping(client, seq)
-        self.reply(client, reply)
-
-    def _stopping(self, client: int, seq: int) -> Reply:
-        return NoLeader(ClientId(client), seq, RETRY_AFTER_MS, f"node {self.local.node} is stopping; ask another node")
 
     # Replies
 
@@ -646,7 +315,7 @@ class ClientPort:
             return
         if self.listener is not None:
             self.listener.on_answered(commands)
-        outcome, is_delayed = self._outcome_of, self.delay is not None
+        outcome, is_delayed, asked = self._outcome_of, self.delay is not None, self.arrivals.shares.asked
         done: list[Arrival] = []
         touched: list[ClientStream] = []
         last: int = -1
@@ -660,6 +329,8 @@ class ClientPort:
                 if caller is not None:
                     stream, open_requests, answers = caller.stream, caller.open, caller.stream.answers
             if caller is None:
+                if client >= 0:
+                    asked[user_of(client)] += DECISION_S  # at another node
                 continue
             seq = command.seq
             arrival = open_requests.get(seq)
@@ -741,11 +412,11 @@ class ClientPort:
         self._reassured_at = now
         requests = self.requests
         has_written = requests.writes_done != self._writes_done
-        gets_on = self._has_answered or (has_written and bool(self._line.frames))
+        gets_on = self._has_answered or (has_written and bool(self.arrivals.waiting))
         self._has_answered, self._writes_done = False, requests.writes_done
         if not gets_on or not requests.has_much_to_do or requests.leader != self.local.node:
             return
-        waiting = dict.fromkeys(self._line.frames)  # what these have asked has not even been read
+        waiting = dict.fromkeys(self.arrivals.waiting)  # what these have asked has not even been read
         for caller in self.callers.values():
             oldest = next(iter(caller.open.values()), None)
             if oldest is not None and now - oldest.time >= WORKING_S / 2:

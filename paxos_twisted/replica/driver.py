@@ -198,7 +198,6 @@ class Driver:
             writes=self.writes,
             snapshots=self.snapshots,
             reads=self.reads,
-            users=state.users,
             price_max=limits.price_open if self.is_ordered else limits.price_open // len(addresses),  # all take some
             limits=limits,
             clock=clock,
@@ -296,7 +295,7 @@ class Driver:
     def on_tick(self, now_ms: int) -> None:
         """Time, in milliseconds of a monotonic clock; every TICK_MS."""
         self._now_ms = now_ms
-        self.intake.on_tick(now_ms)
+        self.intake.now_ms = now_ms
         self.participation.on_tick(now_ms)
         if not self.participation.takes_part:
             return
@@ -538,7 +537,6 @@ class Driver:
                 backlog.add(run, None)
                 continue
             backlog.add(run, decoded[0])
-            self.intake.on_decided(decoded[1])
             if meter is not None:
                 meter.on_commit(self._clock() - decoded[1])
         if backlog.commands or out.is_partial:  # the rest may take a while

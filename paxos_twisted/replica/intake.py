@@ -7,7 +7,6 @@ from typing import Any
 
 from paxos_twisted.core.command import Command, Run, Series
 from paxos_twisted.core.engine import Batch, Engine
-from paxos_twisted.core.users import Users
 from paxos_twisted.limits import BUSY_COMMANDS, BYTES_FOR_LITTLE, PRICE_FOR_LITTLE, PROPOSED_BYTES_MAX, Limits
 from paxos_twisted.replica.backlog import Backlog
 from paxos_twisted.replica.reads import Reads
@@ -16,17 +15,6 @@ from paxos_twisted.replica.writes import Writes
 
 DECODED_MAX = 32_768
 """Commands kept decoded, with at most PROPOSED_BYTES_MAX. A batch that is dropped is decoded once more."""
-
-SHARED_PRICE = 2
-"""While several users ask, the work that is open may cost so much for each of them, and little requests as much again:
-whoever has only one request waits behind all of it. Larger portions would be cheaper altogether. Or …"""
-
-PRICE_PER_S = 3000
-"""… it may cost so much for each second that a decision takes at best: a long way to the other nodes is filled. The
-nodes can do three times as much, so that what is open is not the reason why decisions take long."""
-
-LATELY_MS = 1000
-"""Who asks, and how long decisions take, is known of the last one or two of these."""
 
 Entry = Command[Any] | Series[Any] | None
 
@@ -37,7 +25,6 @@ class Intake:
     Args:
         engine: takes the runs.
         backlog, writes, snapshots, reads: say how much is still to be done.
-        users: who is connected.
         price_max: what may be open, see `Limits.price_open`.
         clock: seconds, monotonic.
         soon: asks for another turn.
@@ -51,7 +38,6 @@ class Intake:
         writes: Writes,
         snapshots: Snapshots,
         reads: Reads,
-        users: Users,
         price_max: int,
         limits: Limits,
         clock: Callable[[], float],
@@ -65,7 +51,6 @@ class Intake:
         self._writes = writes
         self._snapshots = snapshots
         self._reads = reads
-        self._users = users
         self._price_max = price_max
         self._clock = clock
         self._soon = soon
@@ -82,10 +67,6 @@ class Intake:
         self._asked = self._open_price = 0
         self._prices: deque[tuple[int, int]] = deque()  # (commands asked until then, the price of the last of them)
         self._slow_until_ms = 0
-        # Of the last LATELY_MS, and of those before: who has asked, and the shortest time of a decision.
-        self._before: set[int] = set()
-        self._shortest_s = self._shortest_before_s = 0.0
-        self._lately_ms = 0
 
     # Commands
 
@@ -157,21 +138,7 @@ class Intake:
         self._soon()
         return True
 
-    def on_decided(self, since_s: float) -> None:
-        """A run of ours is decided that was proposed then."""
-        took_s = self._clock() - since_s
-        self._shortest_s = min(self._shortest_s or took_s, took_s)
-
     # How much more may be asked
-
-    def on_tick(self, now_ms: int) -> None:
-        """Time passes."""
-        self.now_ms = now_ms
-        if now_ms - self._lately_ms >= LATELY_MS:
-            self._lately_ms = now_ms
-            self._before = self._users.asking.copy()
-            self._users.asking.clear()
-            self._shortest_before_s, self._shortest_s = self._shortest_s, 0.0
 
     def slow_down(self, ms: int) -> None:
         """Read no clients for so long."""
@@ -190,22 +157,21 @@ class Intake:
         return len(self._commands) + self._engine.waiting + self._backlog.commands
 
     @property
+    def open_price(self) -> int:
+        """What they cost, together with the reads that wait."""
+        applied, prices = self._asked - self.waiting, self._prices
+        while prices and prices[0][0] <= applied:
+            self._open_price -= prices.popleft()[1]
+        return self._open_price + self._reads.price
+
+    @property
     def room(self) -> int:
         """What further requests may cost, so that nobody waits for long behind them. 0 or less: take only those that
         cost little, as long as PRICE_FOR_LITTLE is not used up."""
         waiting, is_outrun = self.waiting, self._is_outrun()
         if self._is_congested(waiting) or (is_outrun and self._is_outrun(BYTES_FOR_LITTLE)):
             return -PRICE_FOR_LITTLE
-        applied, prices = self._asked - waiting, self._prices
-        while prices and prices[0][0] <= applied:
-            self._open_price -= prices.popleft()[1]
-        most, little, users = self._price_max, PRICE_FOR_LITTLE, max(len(self._users.asking), len(self._before))
-        if users > 1:
-            shortest_s = min(filter(None, (self._shortest_s, self._shortest_before_s)), default=0.0)
-            most = little = min(most, little, max(SHARED_PRICE * users, int(PRICE_PER_S * shortest_s)))
-        room = most - self._open_price - self._reads.price
-        if room <= 0:
-            room = max(room - (PRICE_FOR_LITTLE - little), -PRICE_FOR_LITTLE)
+        room = max(self._price_max - self.open_price, -PRICE_FOR_LITTLE)
         return min(room, 0) if is_outrun else room
 
     @property

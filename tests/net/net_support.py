@@ -21,7 +21,8 @@ from paxos_twisted.core.transfer import TransferMessage
 from paxos_twisted.formats import NEWEST
 from paxos_twisted.identity import Who
 from paxos_twisted.limits import LIMITS, PRICE_FOR_LITTLE
-from paxos_twisted.net.clients import AskedReads, ClientPort, operations_of
+from paxos_twisted.net.arrivals import AskedReads
+from paxos_twisted.net.clients import ClientPort, operations_of
 from paxos_twisted.net.connections import Connections
 from paxos_twisted.net.framing import FrameConnection
 from paxos_twisted.net.greeting import LocalNode
@@ -151,6 +152,7 @@ class FakeRequests:
         self.is_congested = False
         self.price_max = LIMITS.price_open
         self.has_much_to_do = True
+        self.open_price = 0
         self.writes_done = 0
         self.leader = ME
         self.taken: list[tuple[bytes, Any]] = []

@@ -27,8 +27,9 @@ from paxos_twisted.limits import (
     SESSIONS_PER_CONNECTION_MAX,
     USERS_MAX,
 )
+from paxos_twisted.net.arrivals import BYTES_PER_LOOK, CUT_AT_ONCE
 from paxos_twisted.net.client_stream import RETRY_AFTER_MS
-from paxos_twisted.net.clients import BYTES_PER_LOOK, CUT_AT_ONCE, WORKING_S
+from paxos_twisted.net.clients import WORKING_S
 from paxos_twisted.types import NO_NODE, ClientId, NodeId
 from paxos_twisted.wire.client import (
     REFUSALS,
@@ -575,7 +576,7 @@ def test_who_is_not_even_read_is_told_to_be_patient_too() -> None:
 
 
 def test_held_clients_are_taken_one_by_one_until_the_driver_has_enough_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos_twisted.net.clients.TAKEN_AT_ONCE", 1)
+    monkeypatch.setattr("paxos_twisted.net.arrivals.TAKEN_AT_ONCE", 1)
     shell = Shell()
     clients = [shell.accept_client(client=number) for number in (1, 2)]
     shell.requests.is_congested = True
@@ -680,7 +681,7 @@ def test_what_a_read_brings_is_cut_into_frames_as_they_are_taken() -> None:
     clients = [shell.accept_client(client=number) for number in range(1, 11)]
     for number, client in enumerate(clients, 1):
         client.say(*(request(seq, number) for seq in range(1, 1001)))
-    assert sum(map(len, shell.clients._line.frames.values())) == 10 * CUT_AT_ONCE
+    assert sum(map(len, shell.clients.arrivals.waiting.values())) == 10 * CUT_AT_ONCE
     assert not any(client.is_reading for client in clients)
     shell.requests.is_congested = False
     shell.turn.soon()
@@ -745,7 +746,7 @@ def test_what_comes_behind_held_requests_waits_behind_them() -> None:
 
 
 def test_held_requests_that_are_too_many_at_once_stay_in_order(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos_twisted.net.clients.TAKEN_AT_ONCE", 1)
+    monkeypatch.setattr("paxos_twisted.net.arrivals.TAKEN_AT_ONCE", 1)
     shell = Shell()
     client = shell.accept_client()
     shell.requests.is_congested = True

@@ -216,9 +216,6 @@ def test_no_client_gets_further_ahead_than_others_can_wait_for() -> None:
     raw, request = command(2)
     driver.on_requests(raw, (request,), 70)
     assert driver.intake.room == -40, "there is still some for those who ask for little"
-    driver.state.users.asking.update((1, 2))
-    assert driver.intake.room == -512, "less is open while several users ask"
-    driver.state.users.asking.clear()
     cluster.run(TICK_MS)
     assert driver.intake.room == 100
 

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any, cast
 from paxos_twisted.core.command import Command, Series
 from paxos_twisted.lab.simulator.scheduler import Action, Timer
 from paxos_twisted.lab.simulator.sockets import Socket
-from paxos_twisted.net.clients import AskedReads, ClientPort, operations_of
+from paxos_twisted.net.arrivals import AskedReads
+from paxos_twisted.net.clients import ClientPort, operations_of
 from paxos_twisted.net.connections import Connections
 from paxos_twisted.net.greeting import LocalNode
 from paxos_twisted.net.listener import Listener
