@@ -124,8 +124,9 @@ class Table(Parts[Key, Row]):
     Reading: `get(key)`, `table[key]`, `walk(key)`. Writing: `writable(key)[key] = row`, `change(key)`, `pop(key)`. The
     last three note what the row was, so that an operation that raises can be undone. Nothing else changes a row.
 
-    What runs for every command may itself replace rows that are there, in parts that are not `is_shown`, if nothing
-    behind its first write can raise.
+    What runs for every command may itself replace rows that are there, in parts that are not `is_shown` (see
+    `copy_part`), if nothing behind its first write can raise. Notes also say whose a row is: so whether one is made
+    must never depend on `is_shown`, which differs between replicas.
     """
 
     __slots__ = ("bounds", "notes", "part_rows")
@@ -157,14 +158,17 @@ class Table(Parts[Key, Row]):
     def writable(self, key: Key) -> dict[Key, Row]:
         """The part in which this row may be written, now."""
         at = bisect_right(self.bounds, key)
-        part = self.parts[at]
-        if self.is_shown[at]:
-            part = self.parts[at] = part.copy()
-            self.is_shown[at] = False
+        part = self.copy_part(at) if self.is_shown[at] else self.parts[at]
         if len(part) >= self.part_rows:
             part = self._cut(at, key)
         if self.notes is not None:
             self.notes.append((self, key, part.get(key, ABSENT)))
+        return part
+
+    def copy_part(self, at: int) -> dict[Key, Row]:
+        """Leave a part to the picture that shows it. Returns the copy that takes its place."""
+        part = self.parts[at] = self.parts[at].copy()
+        self.is_shown[at] = False
         return part
 
     def change(self, key: Key) -> Row | None:

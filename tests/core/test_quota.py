@@ -163,3 +163,16 @@ def test_a_user_has_his_part_of_the_state_and_leaves_the_rest_to_others() -> Non
     other = ReplicatedState(KeyValueStore(), 10**6, state_mib=1)
     other.install(state.applied, [*pieces_of(state)], digest_of(state.applied, [*pieces_of(state)]))
     assert +other.owners.used == +state.owners.used
+
+
+@pytest.mark.parametrize("is_series", [False, True])
+def test_whose_a_row_is_does_not_depend_on_when_a_replica_takes_its_snapshots(is_series: bool) -> None:
+    ann, op = session_id(1, 1), BankOp(DEPOSIT, 17, 1)
+    deposit = Series(ann, -1, 1, 1, BankSeries.of([op])) if is_series else Command(ann, -1, 1, 1, op)
+    one, other = (ReplicatedState(Bank(), 10**6) for _ in range(2))
+    for state in one, other:
+        state.apply(0, [UserChange("", 1, "set", "ann"), Command(ClientId(1), -1, 1, 1, op)])
+    one.photograph()
+    for state in one, other:
+        state.apply(2, [deposit])
+    assert [*pieces_of(one)] == [*pieces_of(other)]

@@ -184,9 +184,11 @@ class Bank(Application):
         if kind == BALANCE:
             return BankResult(account, known or 0)
         balance = known or 0
-        if known is None or accounts.is_shown[at]:
+        if known is None:
             part = accounts.writable(account)
             part[account] = balance
+        elif accounts.is_shown[at]:
+            part = accounts.copy_part(at)
         # Nothing can raise behind a write here, so that nobody needs to note what the balance was.
         if kind == DEPOSIT and 0 <= amount <= BANK_AMOUNT_MAX and balance + amount <= BANK_BALANCE_MAX:
             part[account] = balance = balance + amount
@@ -217,7 +219,9 @@ class Bank(Application):
             if DEPOSIT <= kind <= WITHDRAW:
                 balance = (known or 0) + (amount if kind == DEPOSIT else -amount)
                 if 0 <= balance <= balance_max:
-                    part = accounts.writable(account) if known is None or is_shown[at] else parts[at]
+                    if is_shown[at]:
+                        accounts.copy_part(at)
+                    part = accounts.writable(account) if known is None else parts[at]
                     part[account] = balance
                     told.append(balance)
                     continue
