@@ -10,7 +10,8 @@ A session is opened by its first command and takes no slot of its own. It goes w
   one that was silent for longest *of the younger half*. Anybody can open a hundred thousand
   sessions in seconds, but nobody can have opened them long ago: clients that were there before keep their answers, and
   so do those that came later and have asked again.
-- of answers, in bytes: then the one goes that was silent for longest of those who hold more than half an equal share.
+- of answers, in bytes: then one goes of the user who holds most: the one that was silent for longest of those that
+  hold more than half an equal share.
 
 How do we tell the late retry of an expired session (which must be refused) from the first command of a new one (which
 must be applied)? By its `birth`, a log position from before the session's first command:
@@ -36,6 +37,7 @@ until such a client speaks again: a hundred answers need a tenth of the memory t
 
 from collections import Counter
 from collections.abc import Callable
+from itertools import islice
 from typing import Any, Final, Generic, Self, TypeVar
 from zlib import crc32
 
@@ -43,7 +45,7 @@ import msgspec
 
 from paxos_twisted.core.command import Command, Series
 from paxos_twisted.core.table import Parts, Rows
-from paxos_twisted.core.users import user_of
+from paxos_twisted.core.users import giving_way, user_of
 from paxos_twisted.limits import LIMITS, Limits
 from paxos_twisted.types import NO_SLOT, Slot
 
@@ -336,9 +338,7 @@ class Sessions:
         by_silence = sorted((row.active, key) for key, row in shard.items() if key >= 0)
         held = {client: _held_bytes(shard[client]) for _, client in by_silence}
         shard = self.table.writable(index)
-        while total > self.limits.session_bytes and len(held) > 1:
-            client = next(client for client, size in held.items() if 2 * size * len(held) >= total)
-            total -= held.pop(client)
+        for client in islice(giving_way(held, user_of, self.limits.session_bytes), len(held) - 1):
             _evict(shard, index, client, above)
 
     def _unpacked(self, index: int, client: int) -> Session[Any] | None:

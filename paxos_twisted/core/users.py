@@ -12,9 +12,10 @@ A right is a few words, as an application or an order to a node asks for them: "
 stands for all that begin so: "account *". `ALL` stands for everything.
 """
 
-from collections.abc import Callable, Iterable
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from hashlib import sha256
-from typing import Final, Literal
+from typing import Final, Literal, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -24,6 +25,8 @@ from paxos_twisted.core.table import Table
 from paxos_twisted.identity import NODE, OPERATOR, RENEW, Stranger, Who
 from paxos_twisted.limits import USERS_MAX
 from paxos_twisted.types import ClientId
+
+Holder = TypeVar("Holder")
 
 ALL: Final = "all"
 SPEAK_AS: Final = "speak-as "
@@ -80,6 +83,26 @@ def session_id(user: int, number: int) -> ClientId:
     """The id of a user's session, from a random number of 63 bits."""
     own = number & OWN_MAX
     return ClientId(CLIENT_ID_MAX + 1 | user << RANDOM_BITS | own if user else number)
+
+
+def giving_way(held: Mapping[Holder, int], user: Callable[[Holder], int], room: int) -> Iterator[Holder]:
+    """The sessions or connections that go, until what the others hold fits into `room`. Each belongs to the user who
+    holds most, and is the first of his that holds at least half as much as they do on average."""
+    total = sum(held.values())
+    if total <= room:
+        return
+    sizes: Counter[int] = Counter()
+    holders: dict[int, dict[Holder, int]] = {}
+    for one, size in held.items():
+        sizes[user(one)] += size
+        holders.setdefault(user(one), {})[one] = size
+    while total > room:
+        ((greedy, most),) = sizes.most_common(1)
+        own = holders[greedy]
+        going = next(one for one, size in own.items() if 2 * size * len(own) >= most)
+        sizes[greedy] -= own[going]
+        total -= own.pop(going)
+        yield going
 
 
 class Users:

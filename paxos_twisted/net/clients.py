@@ -237,7 +237,7 @@ class ClientPort:
             return None
         room = self.connections.room
         has_own_place = connection.who is not None and not user and len(room.operators) < room.operators.most
-        room.admit(connection, room.operators if has_own_place else room.clients)
+        room.admit(connection, room.operators if has_own_place else room.clients, user)
         connection.reader.bytes_max = CLIENT_FRAME_BYTES_MAX
         if isinstance(connection.reader, LineReader):
             connection.reader.decode = msgspec.json.Decoder(self.frame_type).decode

@@ -74,7 +74,9 @@ class FrameConnection(protocol.Protocol):
         self.trouble = ""
         """Why the connection could not be encrypted."""
         self.places: Places | None = None
-        """Where `Room` has put it."""
+        """Where `Room` has put it, …"""
+        self.user = 0
+        """… and for whom it counts there."""
         self._out: list[bytes] = []
         self._connections = connections
         self._turn = connections.turn

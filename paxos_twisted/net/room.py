@@ -8,16 +8,19 @@ Whoever comes is let in. What goes instead:
     operators            nobody: a further one takes the place of a client
     bytes of all these   of those who hold more than half an equal share, the one that was silent for longest
 
+Where there are several users, it is always a connection of the one who has most.
 Operators have shown the operator's certificate or token. Peers are in none of these lists: there is one of each.
 
 Nothing is added up for each frame. Room only counts what moves through all connections, and looks at what they hold
 after every sixteenth part of the budget: it cannot have grown by more than that.
 """
 
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterable
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
+from paxos_twisted.core.users import giving_way
 from paxos_twisted.limits import (
     CLIENT_CONNECTIONS_MAX,
     DESCRIPTORS_RESERVED,
@@ -46,6 +49,7 @@ class Places(OrderedDict["FrameConnection", None]):
         super().__init__()
         self.name = name
         self.most = most
+        self.by_user: Counter[int] = Counter()
 
 
 class Room:
@@ -68,21 +72,24 @@ class Room:
         """What is held for connections elsewhere, in bytes: requests that wait, sessions, followed topics."""
         self._close = close
 
-    def admit(self, connection: "FrameConnection", places: Places) -> None:
+    def admit(self, connection: "FrameConnection", places: Places, user: int = 0) -> None:
         """Give a connection a place of this kind, in place of the one that it has. If all are taken, another goes."""
         self.leave(connection)
         if len(places) >= places.most:
-            silent = next(iter(places))
+            ((greedy, _),) = places.by_user.most_common(1)
+            silent = next(one for one in places if one.user == greedy)
             self.leave(silent)
             text = f"{silent.address} was silent for longest when all {places.most} places of {places.name} were taken"
             self._close(silent, "full", text)
         places[connection] = None
-        connection.places = places
+        places.by_user[user] += 1
+        connection.places, connection.user = places, user
 
     def leave(self, connection: "FrameConnection") -> None:
         """A connection has ended, or is that of a peer."""
         if connection.places is not None:
             del connection.places[connection]
+            connection.places.by_user[connection.user] -= 1
             connection.places = None
 
     def look(self) -> None:
@@ -92,10 +99,6 @@ class Room:
         for connection, size in self.holds():
             if connection in held:
                 held[connection] += size
-        total = sum(held.values())
-        while total > STRANGERS_BYTES_MAX:
-            greedy = next(one for one, size in held.items() if 2 * size * len(held) >= total)
-            size = held.pop(greedy)
-            total -= size
+        for greedy in giving_way(held, attrgetter("user"), STRANGERS_BYTES_MAX):
             self.leave(greedy)
-            self._close(greedy, "memory", f"{size} bytes were held for {greedy.address} when room was short")
+            self._close(greedy, "memory", f"{held[greedy]} bytes were held for {greedy.address} when room was short")

@@ -238,6 +238,16 @@ def test_a_user_who_opens_many_sessions_loses_his_own() -> None:
     assert apply(sessions, slot, command(modest, 1)) == "executed in slot 100"
 
 
+def test_a_user_who_spreads_long_answers_over_many_sessions_loses_his_own() -> None:
+    sessions = Sessions(bytes, 10**9)
+    modest, answer = command(session_id(1, 0), 1), bytes(LIMITS.session_bytes // 20)
+    sessions.store(0, modest, answer)
+    for slot in range(1, 40):
+        sessions.store(slot, command(session_id(2, LIMITS.shards * slot), 1), answer)
+    sessions.expire(40)
+    assert (len(sessions), sessions.find(modest)) == (20, answer)
+
+
 def test_who_came_among_strangers_and_has_asked_again_may_be_silent_for_long() -> None:
     sessions = Sessions(str, 10**9)
     fill_a_part(sessions)

@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from net_support import ME, TWO, FakeTransport, Shell, encode, heartbeat, read_greeting, request
 
+from paxos_twisted.core.command import UserChange
 from paxos_twisted.identity import Who
 from paxos_twisted.limits import (
     CLIENT_CONNECTIONS_MAX,
@@ -43,6 +44,20 @@ def test_a_silent_newcomer_gives_way_to_the_next_one(shell: Shell) -> None:
     first, second, third = shell.accept(), shell.accept(), shell.accept()
     assert [one.is_aborted for one in (first, second, third)] == [True, False, False]
     assert shell.connections.rejected == {("client", "full"): 1}
+
+
+@pytest.mark.parametrize("short", ["places", "bytes"])
+def test_a_user_who_takes_most_of_the_room_loses_his_own_connections(shell: Shell, short: str) -> None:
+    for name in "ann", "ben":
+        shell.clients.users.apply(UserChange("", 0, "set", name))
+    ann, *bens = [shell.accept_client(Who("demo", "user", name, 1)) for name in ("ann", "ben", "ben")]
+    if short == "places":
+        shell.accept_client(Who("demo", "user", "ben", 1))
+    else:
+        room = shell.connections.room
+        room.holds = lambda: [(one, STRANGERS_BYTES_MAX * 2 // 5) for one in room.clients]
+        room.look()
+    assert [one.is_aborted for one in (ann, *bens)] == [False, True, False]
 
 
 def test_no_number_of_silent_newcomers_keeps_a_client_or_a_peer_out(shell: Shell) -> None:
