@@ -638,4 +638,4 @@ def _contents(table: Parts[Any, Any]) -> bytes:
 
 def _tables(state: WatchedState) -> list[Parts[Any, Any]]:
     """The tables by their own names: `ReplicatedState.tables` may be what is broken."""
-    return [state.sessions.table, *state.application.tables(), state.users.table]
+    return [state.sessions.table, *state.application.tables(), state.users.table, state.users.keys, state.owners.table]
