@@ -12,13 +12,14 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from paxos_twisted import __version__
+from paxos_twisted.address import parse_address
 from paxos_twisted.config.config import Config
 from paxos_twisted.core.command import Seat, UserChange
 from paxos_twisted.core.replicated import Picture
 from paxos_twisted.core.users import Outcome
 from paxos_twisted.formats import NEWEST, USERS
 from paxos_twisted.identity import USERS as USER_NAMES
-from paxos_twisted.limits import RIGHT_CHARACTERS_MAX, RIGHTS_MAX
+from paxos_twisted.limits import NODE_ID_MAX, NODES_MAX, RIGHT_CHARACTERS_MAX, RIGHTS_MAX
 from paxos_twisted.net.faults import FaultLayer, format_rule, read_request
 from paxos_twisted.net.reactor import Clock
 from paxos_twisted.node.assemble import Parts
@@ -156,10 +157,7 @@ class Orders:
             ValueError: the order is not complete.
         """
         epoch = order.pop("epoch", None)
-        try:
-            members = msgspec.convert(order.pop("members", None), list[MemberStatus])
-        except msgspec.ValidationError as error:
-            raise ValueError(f"members: {error}") from error
+        seats = _seats_of(order.pop("members", None))
         format_no = order.pop("format", None)
         driver = self._running(order).driver
         if type(format_no) is not int or not driver.state.application.format <= format_no <= NEWEST:
@@ -170,7 +168,6 @@ class Orders:
             )
         if not driver.engine.takes_commands:
             raise Refusal(f"node {driver.node} takes no commands{_whoever(driver.leader)}")
-        seats = tuple(Seat(NodeId(one.node), one.address, one.http, one.identity) for one in members)
         self._inputs.call(driver.seal, seats, format_no)
         return {"epoch": epoch + 1}
 
@@ -287,6 +284,20 @@ class Orders:
         if parts is None or self._inputs.is_stopped:
             raise Refusal("the node is not running")
         return parts
+
+
+def _seats_of(said: object) -> tuple[Seat, ...]:
+    """Once they are decided, every node must be able to start with them."""
+    try:
+        members = msgspec.convert(said, list[MemberStatus])
+        for one in members:
+            parse_address(one.address)
+            parse_address(one.http or one.address)
+    except ValueError as error:
+        raise ValueError(f"members: {error}") from error
+    if not 1 <= len({one.node for one in members if 1 <= one.node <= NODE_ID_MAX}) == len(members) <= NODES_MAX:
+        raise ValueError(f"members: 1 to {NODES_MAX} nodes are needed, with different ids from 1 to {NODE_ID_MAX}")
+    return tuple(Seat(NodeId(one.node), one.address, one.http, one.identity) for one in members)
 
 
 class _Wish(msgspec.Struct, forbid_unknown_fields=True):

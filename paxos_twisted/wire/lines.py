@@ -55,7 +55,7 @@ class LineReader(FrameReader):
             self._held -= len(line)
             try:
                 payload = msgspec.msgpack.encode(self.decode(line))
-            except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+            except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, OverflowError) as error:
                 raise FrameError(f"this line is no message that may come now: {error}") from None
             yield payload
         self._check(self._line)
