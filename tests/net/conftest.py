@@ -4,9 +4,8 @@ from collections.abc import Callable, Iterator
 from time import monotonic
 
 import pytest
+from net_support import close
 from twisted.internet.epollreactor import EPollReactor
-from twisted.internet.error import ConnectionDone
-from twisted.python.failure import Failure
 
 WAIT_S = 20.0
 """A condition that does not come true by then never will."""
@@ -17,12 +16,8 @@ def reactor() -> Iterator[EPollReactor]:
     """A reactor that the test turns with `pump`. Timers must be over when the test is."""
     made = EPollReactor()
     yield made
-    for _ in range(3):  # ports that were told to close do so in the next turn
-        made.iterate(0)
+    close(made)
     left = [call for call in made.getDelayedCalls() if call.active()]
-    for reader in [*made.removeAll(), *made._internalReaders]:
-        reader.connectionLost(Failure(ConnectionDone()))
-    made._poller.close()
     assert not left, f"timers are left: {left}"
 
 

@@ -1,15 +1,17 @@
-"""Hostile bytes at every door of a node: `make fuzz` changes valid inputs at random, some 100,000 a second.
+"""Hostile bytes at every door of a node: `make fuzz` changes valid inputs at random.
 
 A door takes any bytes. It may refuse them in its own way; any other exception, replicas that differ, or memory that
 grows is a fault. The input that led to it is kept in `corpus`, and `make test` tries it again.
 
     PYTHONPATH=tests python tests/net/doors.py 100000000      so many inputs, over all doors
-    PYTHONPATH=tests python tests/net/doors.py http 17        one slice again, by its door and seed
+    PYTHONPATH=tests python tests/net/doors.py pages 17       one slice again, by its door and seed
 """
 
 import io
+import json
 import random
 import resource
+import socket
 import ssl
 import sys
 import tempfile
@@ -25,32 +27,38 @@ from typing import Any, Final, cast
 import msgspec
 from apps.recorded import NOW_MS, body
 from core.test_peer_bytes import GOLDEN as PEER_BYTES
-from net_support import FakeTransport, Shell, client_hello, encode, local_node, peer_hello
-from prometheus_client import CollectorRegistry
+from net_support import FakeTransport, Shell, client_hello, close, encode, local_node, peer_hello
 from twisted.internet.address import IPv4Address
+from twisted.internet.epollreactor import EPollReactor
 from twisted.internet.error import ConnectionDone
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
+from twisted.logger import globalLogPublisher
 from twisted.python.failure import Failure
 
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.authority import issue
+from paxos_twisted.config.certificates import make_certificates
 from paxos_twisted.config.config import ConfigError, parse
 from paxos_twisted.config.text import make_config
-from paxos_twisted.core.command import NOOP, Command, Series, array_of
+from paxos_twisted.core.command import NOOP, Command, Series, UserChange, array_of
 from paxos_twisted.core.registry import ENGINES
 from paxos_twisted.core.replicated import Assembly, ReplicatedState, SnapshotError, digest_of, pieces_of
 from paxos_twisted.core.transfer import TransferMessage
+from paxos_twisted.core.users import Users, session_id, user_of
+from paxos_twisted.core.users import digest_of as key_of
 from paxos_twisted.formats import NEWEST
-from paxos_twisted.identity import Identity, node_file
+from paxos_twisted.identity import GUEST, Identity, Who, node_file
 from paxos_twisted.net.greeting import GreetingError, read_hello
 from paxos_twisted.net.tls import EncryptedPort, Handshakes
-from paxos_twisted.observe.http import make_site
+from paxos_twisted.node.guard import RIGHTS
+from paxos_twisted.node.service import make_node
 from paxos_twisted.storage.backup import Backup, BackupError, Head, stream
 from paxos_twisted.types import Slot
 from paxos_twisted.wire.client import Follow, Read, bundle_of, reads_of
 from paxos_twisted.wire.frames import FrameError, FrameReader, frame
 from paxos_twisted.wire.handshake import PeerHello
+from paxos_twisted.wire.lines import line_of
 
 CORPUS: Final = Path(__file__).parent / "corpus"
 SLICE_S: Final = 1.0
@@ -64,8 +72,14 @@ PIECES: Final = (
     b"\0",
     b"\r\n",
     b"{[&a *a",
+    b"9" * 30,
+    b"e999",
+    b"\\ud800",
+    b"[" * 2000,
     b"",
 )
+ANN: Final = Who("demo", "user", "ann", 1)
+TOKEN: Final = "ann:0123456789"
 
 Take = Callable[[bytes], object]
 Door = tuple[Sequence[bytes], Take, Callable[[], object]]
@@ -74,6 +88,12 @@ Door = tuple[Sequence[bytes], Take, Callable[[], object]]
 
 def nothing() -> None:
     """Nothing is left to check."""
+
+
+def let_in(users: Users, *rights: str) -> None:
+    """Ann, by her certificate or her token."""
+    users.apply(UserChange("", 0, "set", "ann", rights))
+    users.apply(UserChange("", 0, "token", "ann", key=key_of(TOKEN), ends_ms=1 << 50))
 
 
 def frames() -> Door:
@@ -115,13 +135,34 @@ def messages(engine: str) -> Door:
     return [encode(message) for message, _ in PEER_BYTES if isinstance(message, kind)], take, nothing
 
 
-def requests(name: str) -> Door:
-    """What clients ask for. One replica applies each request by itself, another all at once: they may not differ."""
+def tokens() -> Door:
+    """What stands in a greeting in place of a certificate: only the very token lets anybody in."""
+    shell = Shell()
+    let_in(shell.clients.users, "all")
+    ended, password = TOKEN + "ended", TOKEN + "password"
+    shell.clients.users.apply(UserChange("", 0, "token", "ann", key=key_of(ended), ends_ms=1))
+    shell.clients.users.apply(UserChange("", 0, "password", "ann", key=key_of(password)))
+
+    def take(data: bytes) -> None:
+        token = data.decode("utf-8", "replace")
+        wire = shell.accept_client(GUEST, token=token)
+        assert token == password or bool(shell.clients.streams) is (token == TOKEN)  # (too many guesses bar passwords)
+        wire.lose()
+        shell.clock.advance(1)
+
+    return [token.encode() for token in (TOKEN, ended, password, "operator:")], take, nothing
+
+
+def requests(name: str, *, has_lines: bool = False) -> Door:
+    """What the operator and a user with few rights ask for, in frames or in lines of JSON. One replica applies each
+    request by itself and takes snapshots, another applies all at once: they may not differ."""
     application = APPLICATIONS[name].state_machine()
     shell = Shell(application=application)
     one, other = (ReplicatedState(APPLICATIONS[name].state_machine(), 10**6, state_mib=1) for _ in range(2))
+    for users in shell.clients.users, one.users, other.users:
+        let_in(users, "account 1", "write *", "speak-as *")
     log: list[Any] = []
-    strangers: list[FakeTransport] = []
+    wires: dict[Who | None, FakeTransport] = {}
 
     def apply(command: Any) -> None:
         if application.stamps:
@@ -130,60 +171,99 @@ def requests(name: str) -> Door:
         run = one.decoder.decode(array_of(encode(command) + NOOP * (count - 1), count))
         log.extend(run)
         shell.clients.answer(run, one.apply(Slot(one.applied + 1), run))
+        if len(log) % 16 == 0:
+            one.photograph()
 
     def take(data: bytes) -> None:
-        try:
-            shell.clients.decode(data)
-        except Exception:  # as the port does: it is the stream's fault
-            return
-        if not strangers or strangers[0].is_half_closed or strangers[0].is_aborted:
-            strangers[:] = [shell.accept_client()]
-        strangers[0].say(data)
+        who = ANN if (b"92233808" if has_lines else b"\xcf\x80\0\x08") in data else None  # how her sessions begin
+        if who not in wires:
+            wires[who] = shell.accept()
+            wires[who].who = who
+            wires[who].protocol.dataReceived((line_of if has_lines else frame)(encode(client_hello())))
+            assert len(shell.clients.streams) == len(wires), "it was not let in"
+        wire = wires[who]
+        wire.protocol.dataReceived(data if has_lines else len(data).to_bytes(4, "big") + data)
         shell.end_turn()
-        strangers[0].written.clear()
         for asked in shell.requests.reads:
             asked.answer([one.read(read.op, read.client, lambda: NOW_MS) for read in asked.reads])
-        shell.requests.reads.clear()
+        for kept in wire.written, shell.requests.reads, shell.requests.taken:
+            kept.clear()
+        if not wire.protocol.is_open:
+            wires.pop(who).lose()
 
     def compare() -> None:
+        users = {user_of(command.client) for command in log if command is not None}
+        assert users == {0, 1} or shell.turn.turns < 1000, "both are heard, and nobody else"
         other.apply(Slot(0), log)
         assert digest_of(one.applied, [*pieces_of(one)]) == digest_of(one.applied, [*pieces_of(other)]), "they differ"
 
     shell.requests.on_each = apply
     runs = msgspec.msgpack.decode(body(name), type=list[bytes])
-    raws = [bytes(raw) for run in runs for raw in msgspec.msgpack.decode(run, type=list[msgspec.Raw]) if raw != NOOP]
-    commands = [command for raw in raws[:99] for command in one.decoder.decode(array_of(raw, 1))]
-    reads = [encode(Read(command.client, command.seq, command.op)) for command in commands if type(command) is Command]
-    return (
-        [*raws, *(bundle_of(raws[at : at + 9]) for at in range(0, 90, 9)), reads_of(0, reads), encode(Follow("a", 0))],
-        take,
-        compare,
-    )
+    recorded = [command for run in runs for command in one.decoder.decode(run) if command is not None]
+    valid = [encode(Follow("a", 0))]
+    for user in 0, 1:
+        commands = [msgspec.structs.replace(each, client=session_id(user, each.client)) for each in recorded[user::2]]
+        raws = [encode(command) for command in commands]
+        singles = [command for command in commands if type(command) is Command]
+        reads = [encode(Read(each.client, each.seq, each.op)) for each in singles if application.is_read(each.op)]
+        valid += raws + [bundle_of(raws[at : at + 9]) for at in range(0, 90, 9)]
+        valid += [reads_of(0, reads[at : at + 3]) for at in range(0, len(reads), 3)]
+    return [*map(line_of, valid)] if has_lines else valid, take, compare
 
 
 def pages() -> Door:
-    """What comes to the HTTP port."""
-    site = make_site(
-        cast(Any, Clock()),
-        registry=CollectorRegistry(),
-        ready=lambda: None,
-        status=dict,
-        admin={"snapshot": lambda order: order},
-    )
+    """What comes to the HTTP port of a real node, from a user who may do everything. Only its members never change:
+    it would dial them."""
+    folder, reactor = tempfile.TemporaryDirectory(), EPollReactor()
+    with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as other:
+        ports = one.getsockname()[1], other.getsockname()[1]
+    config = parse(make_config(0, ports=[ports]), f"{folder.name}/cluster.yml")
+    make_certificates(config)
+    node: Any = make_node(config, 1, reactor, first_start=True, tune=False, environ={}, on_failure=print)
+    node.startService()
+    while node.ready() is not None:
+        assert not node.failure
+        reactor.iterate(0.005)
+    node.parts.driver.seal = lambda seats, format_no: (encode(seats), config.with_seats(1, seats).nodes[0])
+    let_in(node.parts.clients.users, "all")
 
     def take(data: bytes) -> None:
-        visit, wire = site.buildProtocol(IPv4Address("TCP", "127.0.0.1", 1)), StringTransport()
-        wire.abortConnection = wire.loseConnection  # type: ignore[method-assign]
+        visit = node.http._site.factory.buildProtocol(IPv4Address("TCP", "127.0.0.1", 1))
+        wire: Any = StringTransport()
+        wire.abortConnection, wire.who = wire.loseConnection, GUEST if b"Bearer" in data else ANN
         visit.makeConnection(wire)
-        visit.dataReceived(data)
+        visit.dataReceived(data.replace(b"Length: ?", b"Length: %d" % len(data.partition(b"\r\n\r\n")[2])))
+        reactor.iterate(0)
+        if wire.producer is not None:
+            wire.producer.stopProducing()
         visit.connectionLost(Failure(ConnectionDone()))
         assert not wire.value().startswith(b"HTTP/1.1 500"), wire.value()
+        assert not node.failure
 
-    order = b"POST /admin/snapshot HTTP/1.1\r\nContent-Type: application/json\r\nContent-Length: 8\r\n\r\n"
-    get = [
-        b"GET /%b HTTP/1.1\r\nHost: a\r\n\r\n" % page for page in (b"", b"metrics", b"status", b"readyz", b"admin/x")
+    def stop() -> None:
+        stopped = node.stopService()
+        while not stopped.called:
+            reactor.iterate(0.005)
+        close(reactor)
+        folder.cleanup()
+        assert not node.failure
+
+    orders: list[tuple[str, dict[str, Any]]] = [
+        *((order, {}) for order in RIGHTS if order != "handover"),  # it would take no commands for a while
+        ("watch", {"watch": "a", "told": 1}),
+        ("members", {"epoch": 0, "format": NEWEST, "members": [{"node": 1, "address": "127.0.0.1:1"}]}),
+        ("users", {"kind": "set", "name": "ben", "rights": ["account 1"]}),
+        ("users", {"kind": "token", "name": "ben", "key": key_of(""), "ends_ms": 5}),
+        *(("users", {"kind": kind, "name": "ben", "bytes_max": 5}) for kind in ("limit", "log-out", "remove")),
+        ("fault", {"seed": 1, "rules": ["*->* kinds=Learn loss=0.2 delay=20ms", "1<->* partition"]}),
+        ("backup", {"stale": True, "whole": True}),
+        ("archive", {"log": node.parts.driver.tail.log, "slot": 0}),
     ]
-    return [order + b'{"a": 1}', *get], take, nothing
+    head = " HTTP/1.1\r\nContent-Type: application/json\r\nContent-Length: ?\r\n\r\n"
+    valid = [f"POST /admin/{order}{head}{json.dumps(about)}" for order, about in orders]
+    for page in "", "metrics", "status", "events", "clock", "readyz", "live", "reels?after=1", "admin/x":
+        valid.append(f"GET /{page} HTTP/1.1\r\nOrigin: http://a:1\r\nAuthorization: Bearer {TOKEN}\r\n\r\n")
+    return [text.encode() for text in valid], take, stop
 
 
 def handshakes() -> Door:
@@ -239,6 +319,8 @@ DOORS: Final[dict[str, Callable[[], Door]]] = {
     "greetings": greetings,
     **{f"messages {engine}": partial(messages, engine) for engine in ENGINES},
     **{f"requests {name}": partial(requests, name) for name in APPLICATIONS},
+    **{f"lines {name}": partial(requests, name, has_lines=True) for name in APPLICATIONS},
+    "tokens": tokens,
     "pages": pages,
     "handshakes": handshakes,
     "configurations": configurations,
@@ -266,11 +348,19 @@ def run(name: str, seed: int, seconds: float = SLICE_S, inputs: int = 1 << 62) -
     valid, take, check = DOORS[name]()
     rand = random.Random(seed).random
     count, end, data = 0, time.process_time() + seconds, b""
+    failures: list[Failure] = []  # Twisted catches some, and only logs them
+
+    def observe(event: Any) -> None:
+        if "log_failure" in event:
+            failures.append(event["log_failure"])
+
+    globalLogPublisher.addObserver(cast(Any, observe))
     try:
         while count < inputs and (count % 64 or time.process_time() < end):
             data = changed(rand, valid[int(rand() * len(valid))], valid[int(rand() * len(valid))])
             count += 1
             take(data)
+            assert not failures, failures[0].getTraceback()
         check()
     except Exception:
         CORPUS.mkdir(exist_ok=True)
@@ -278,6 +368,8 @@ def run(name: str, seed: int, seconds: float = SLICE_S, inputs: int = 1 << 62) -
         file.write_bytes(data)
         print(f"{name}, seed {seed}, input {count}: kept as {file}", file=sys.stderr)
         raise
+    finally:
+        globalLogPublisher.removeObserver(cast(Any, observe))
     return count
 
 

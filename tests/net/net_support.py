@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 from twisted.internet.address import IPv4Address
+from twisted.internet.epollreactor import EPollReactor
 from twisted.internet.error import ConnectionDone
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
@@ -41,6 +42,15 @@ encode = msgspec.msgpack.encode
 
 Pump = Callable[[Callable[[], object]], None]
 """Turns a real reactor until something is true."""
+
+
+def close(reactor: EPollReactor) -> None:
+    """Give back the files of a reactor."""
+    for _ in range(3):  # ports that were told to close do so in the next turn
+        reactor.iterate(0)
+    for reader in [*reactor.removeAll(), *reactor._internalReaders]:
+        reader.connectionLost(Failure(ConnectionDone()))
+    reactor._poller.close()
 
 
 class FakeTransport:
