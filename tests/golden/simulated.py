@@ -65,4 +65,6 @@ def line_of_mutant(name: str) -> str:
     """The first seed under which a mutant is noticed."""
     found = hunt(MUTANTS[name])
     assert found is not None, f"{name} was not noticed in {MUTANTS[name].seeds_max} seeds"
+    if scenario := MUTANTS[name].scenario:
+        assert not run_scenario(SCENARIOS[scenario], found[0] - 1).error, f"that run fails without {name}, too"
     return f"{name}: {found[0] - 1}"

@@ -534,6 +534,8 @@ class Cluster:
         """A node goes on in another epoch, with this state."""
         self.note(lambda: f"node {node} enters epoch {standing.epoch}")
         if standing.is_member:
+            if node not in self.epochs[standing.epoch].nodes:
+                raise Violation(f"AGR: node {node} takes part in epoch {standing.epoch}, whose seal does not name it")
             self.epochs[standing.epoch].view(node).snapshot = first.taken.slot
             self.banned.discard(node)
 
@@ -583,8 +585,11 @@ class Cluster:
         return self.invariants.is_level(self.live())
 
     def _have_been_told(self) -> bool:
-        """No node waits for ever, and nobody knows why."""
-        drivers = [self.nodes[node].driver for node in self.banned]
+        """No node waits for ever, and nobody knows why. A copy that was let in waits for all members, so also for one
+        that is lost."""
+        lost = self.banned.intersection(self.members)
+        excused = {node for node in lost if len(lost) > 1 and self.nodes[node].epoch == len(self.seals) > 0}
+        drivers = [self.nodes[node].driver for node in self.banned - excused]
         return not any(driver is not None and driver.participation.part is Part.ASKING for driver in drivers)
 
     def liveness_ms(self) -> int:

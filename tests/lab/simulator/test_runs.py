@@ -105,7 +105,7 @@ def test_scenario(one: Scenario) -> None:
 
 
 def test_all_scenarios_are_there() -> None:
-    later = {32, 36, 37, 39, 40}  # more of membership, the handshake's own tests, leases and quorum reads
+    later = {37, 39, 40}  # more of membership, the handshake's own tests, leases and quorum reads
     assert {one.number for one in SCENARIOS.values()} == set(range(1, 81)) - later
 
 

@@ -1,33 +1,32 @@
 """Ways to change the members wrongly."""
 
-from collections.abc import Sequence
+from collections.abc import Callable
 from typing import Any
 
+import msgspec
+
+from paxos_twisted.core.command import Seal
 from paxos_twisted.core.epaxos import interference
 from paxos_twisted.core.replicated import ReplicatedState
+from paxos_twisted.core.standing import Standing, standing_in
+from paxos_twisted.lab.simulator import node as simulated
+from paxos_twisted.lab.simulator.disk import SimDisk
 from paxos_twisted.lab.simulator.mutation import mutant
 from paxos_twisted.lab.simulator.node import SimNode
-from paxos_twisted.types import Slot
+from paxos_twisted.storage.directory import FirstState
 
 
-@mutant(
-    "behind-a-seal",
-    "Whatever is decided behind a seal is void.",
-    60,
-    scenario="members-change-multipaxos",
-)
+@mutant("behind-a-seal", "Whatever is decided behind a seal is void.", scenario="lost-disk-replaced-multipaxos")
 def _behind_a_seal(put: Any) -> None:
-    apply = ReplicatedState.apply
+    on_sealed = SimNode.on_sealed
 
-    def mutated(self: ReplicatedState, slot: Slot, commands: Sequence[Any]) -> list[Any]:
-        results = apply(self, slot, commands)
-        seal, self.seal = self.seal, None
-        if len(results) < len(commands):
-            results += apply(self, Slot(slot + len(results)), commands[len(results) :])
-        self.seal = self.seal or seal
-        return results
+    def mutated(self: SimNode, seal: Seal) -> None:
+        driver = self.driver
+        assert driver is not None
+        on_sealed(self, seal)
+        self.driver, driver.state.seal = driver, None  # it goes on until the next log is there
 
-    put(ReplicatedState, "apply", mutated)
+    put(SimNode, "on_sealed", mutated)
 
 
 @mutant(
@@ -49,3 +48,127 @@ def _epochs_mixed(put: Any) -> None:
 )
 def _epaxos_seal_out_of_order(put: Any) -> None:
     put(interference, "EVERYTHING", interference.NOTHING)
+
+
+def _counts_as_before(put: Any, role: Callable[[Any], Any]) -> None:
+    """One role of Multi-Paxos keeps the size of a majority of the epoch before."""
+    restore = SimNode._restore
+
+    def mutated(self: SimNode, *given: Any) -> Any:
+        state, engine = restore(self, *given)
+        if self.epoch:
+            role(engine).quorum_size = self._cluster.epochs[self.epoch - 1].quorum_size
+        return state, engine
+
+    put(SimNode, "_restore", mutated)
+
+
+@mutant("learner-counts-old-members", "A decision needs a majority of the new members.", scenario="shrink-and-grow")
+def _learner_counts_old_members(put: Any) -> None:
+    _counts_as_before(put, lambda engine: engine.learner)
+
+
+@mutant("proposer-counts-old-members", "Phase 1 needs a majority of the new members.", scenario="shrink-and-grow")
+def _proposer_counts_old_members(put: Any) -> None:
+    _counts_as_before(put, lambda engine: engine.proposer)
+
+
+@mutant("election-counts-old-members", "An election needs a majority of the new members.", scenario="shrink-and-grow")
+def _election_counts_old_members(put: Any) -> None:
+    _counts_as_before(put, lambda engine: engine.leading.sticky)
+
+
+def _keeps_old_records(put: Any) -> None:
+    """A node that enters an epoch begins with the records of the one before."""
+    enter, restore = SimNode._enter_epoch, SimNode._restore
+    old: list[Any] = []
+
+    def entering(self: SimNode, *given: Any) -> None:
+        old[:] = [record for _, record in self.disk.log()]
+        enter(self, *given)
+        old.clear()
+
+    def restoring(self: SimNode, recovered: Any, members: Any) -> Any:
+        return restore(self, msgspec.structs.replace(recovered, records=[*old, *recovered.records]), members)
+
+    put(SimNode, "_enter_epoch", entering)
+    put(SimNode, "_restore", restoring)
+
+
+@mutant("old-votes-stay", "An epoch begins without votes.", scenario="lost-disk-replaced-multipaxos")
+def _old_votes_stay(put: Any) -> None:
+    _keeps_old_records(put)
+
+
+@mutant(
+    "epaxos-old-votes-stay", "An epoch begins without instances.", scenario="lost-disk-replaced-epaxos", engine="epaxos"
+)
+def _epaxos_old_votes_stay(put: Any) -> None:
+    _keeps_old_records(put)
+
+
+@mutant(
+    "epoch-not-durable", "The new log is on the disk before a node speaks in its epoch.", scenario="shrink-and-grow"
+)
+def _epoch_not_durable(put: Any) -> None:
+    enter, cut_power = SimDisk.enter_epoch, SimDisk.cut_power
+    before: dict[SimDisk, Any] = {}
+
+    def entering(self: SimDisk, standing: Standing, first: FirstState) -> None:
+        before[self] = self.backup(), self.place
+        enter(self, standing, first)
+
+    def cutting(self: SimDisk) -> None:
+        cut_power(self)
+        if self in before:
+            self.image, self.place = before.pop(self)
+
+    put(SimDisk, "enter_epoch", entering)
+    put(SimDisk, "cut_power", cutting)
+
+
+@mutant("sessions-end-with-epoch", "Sessions go on in the next epoch.", scenario="members-change-multipaxos")
+def _sessions_end_with_epoch(put: Any) -> None:
+    def mutated(self: ReplicatedState, seal: Seal) -> None:
+        self.sessions.table.take_over(self.sessions.table.like())
+
+    put(ReplicatedState, "pass_seal", mutated)
+
+
+@mutant(
+    "leaves-at-once", "A node that leaves keeps the state for the next members.", scenario="members-change-multipaxos"
+)
+def _leaves_at_once(put: Any) -> None:
+    enter = SimDisk.enter_epoch
+    put(
+        SimDisk,
+        "enter_epoch",
+        lambda self, standing, first: enter(self, standing, None if standing.forgotten else first),
+    )
+
+
+@mutant("id-is-enough", "A seal lets in a data directory, not whoever has its id.", scenario="same-id-other-disk")
+def _id_is_enough(put: Any) -> None:
+    look = SimNode._look_for_epoch
+
+    def mutated(self: SimNode) -> None:
+        other = self._cluster.ahead_of(self)
+        if self.driver is not None and other is not None:
+            named = {seat.node: seat.identity for seat in other.seats}
+            self.driver.participation.identity = named.get(self.node, "")
+        look(self)
+
+    put(SimNode, "_look_for_epoch", mutated)
+
+
+@mutant("removed-node-stays", "A node that the seal does not name takes part no more.", scenario="shrink-and-grow")
+def _removed_node_stays(put: Any) -> None:
+    def mutated(*given: Any) -> Standing:
+        return msgspec.structs.replace(standing_in(*given), is_member=True, forgotten="")
+
+    put(simulated, "standing_in", mutated)
+
+
+@mutant("newer-epoch-ignored", "A node that has missed a seal asks those that are ahead.", scenario="shrink-and-grow")
+def _newer_epoch_ignored(put: Any) -> None:
+    put(SimNode, "_look_for_epoch", lambda self: None)

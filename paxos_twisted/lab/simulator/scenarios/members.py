@@ -1,8 +1,14 @@
 """Members that come, go and are replaced. [docs/engines.md, "How members change"]"""
 
+from io import BytesIO
+
+from paxos_twisted import __version__
+from paxos_twisted.core.replicated import ReplicatedState, pieces_of
+from paxos_twisted.formats import NEWEST
 from paxos_twisted.lab.simulator.cluster import Cluster
 from paxos_twisted.lab.simulator.nemesis import Mix, Nemesis
-from paxos_twisted.lab.simulator.scenario import PIPELINED, Stage, scenario
+from paxos_twisted.lab.simulator.scenario import LOAD, PIPELINED, Stage, scenario
+from paxos_twisted.storage.backup import Backup, Head, stream
 
 
 def until_in_epoch(cluster: Cluster, epoch: int) -> None:
@@ -44,6 +50,74 @@ def members_change_under_faults(stage: Stage) -> None:
     stage.tell(f"the members have changed {len(cluster.seals)} times")
 
 
+def _back_up_and_restore(stage: Stage, cluster: Cluster, state: ReplicatedState) -> None:
+    """A backup is read slowly while the cluster goes on. Restored elsewhere, it is the state of its first moment."""
+    wanted = list(pieces_of(state))
+    head = Head(NEWEST, __version__, cluster.name, cluster.subject.name, cluster.workload.name, state.applied, 0)
+    file = b""
+    for record in stream(head, state.photograph()):
+        file += record
+        cluster.run(30)
+    backup = Backup(BytesIO(file))
+    restored = ReplicatedState(
+        cluster.workload.application(), cluster.session_expiry, is_ordered=state.is_ordered, limits=cluster.limits
+    )
+    restored.install(backup.head.slot, list(backup), backup.digest)
+    stage.check(list(pieces_of(restored)) == wanted, "a restored backup is the state after its slot")
+
+
+def a_life(stage: Stage) -> None:
+    """Members change and backups are restored, among all faults that there are."""
+    cluster = stage.make(5, snapshot_every=40)
+    cluster.add_clients(3, LOAD)
+    until_ms = cluster.scheduler.now_ms + 3000
+    Nemesis(cluster, Mix(members=6.0), cluster.stream("nemesis"), 150, until_ms)
+    while cluster.scheduler.now_ms < until_ms:
+        cluster.run(300)
+        if (state := cluster.nodes[stage.rng.choice(cluster.members)].state) is not None:
+            _back_up_and_restore(stage, cluster, state)
+    cluster.finish(2 * cluster.liveness_ms())
+    stage.tell(f"the members have changed {len(cluster.seals)} times")
+
+
+@scenario(32, "shrink-and-grow", "AGR, DUR, LIV")
+def shrink_and_grow(stage: Stage) -> None:
+    """Five members become three, and five again. Each time all lose power, and then as many fail as may."""
+    cluster = stage.make(5)
+    cluster.add_clients(3, PIPELINED)
+    for epoch, size in enumerate((3, 5), 1):
+        stage.progress(cluster, 10)
+        members = stage.rng.sample(cluster.ids, size)
+        cluster.set_members(sorted(members))
+        until_in_epoch(cluster, epoch)
+        stage.progress(cluster, 10)
+        for node in members:
+            cluster.cut_power(node)
+        for node in members[size // 2 :]:
+            cluster.restart(node)
+        stage.progress(cluster, 30)
+        for node in cluster.ids:
+            cluster.restart(node)
+    cluster.finish()
+
+
+@scenario(36, "same-id-other-disk", "AGR, DUR")
+def same_id_other_disk(stage: Stage) -> None:
+    """A node that has voted in the new epoch comes back with an empty disk. The seal names its id, not this disk."""
+    cluster = stage.make(3)
+    cluster.add_clients(3, PIPELINED)
+    cluster.set_members(cluster.ids)
+    until_in_epoch(cluster, 1)
+    stage.progress(cluster, 15)
+    node = stage.rng.choice(cluster.ids)
+    cluster.lose_disk(node)
+    cluster.restart(node)
+    cluster.run(600)
+    stage.check(not cluster.disk(node).standing().is_member, f"node {node} is no member with its new disk")
+    cluster.finish()
+
+
 for engine in ("multipaxos", "epaxos", "primary-backup"):
     scenario(33, f"lost-disk-replaced-{engine}", "AGR, DUR", engine=engine)(a_lost_disk_is_replaced)
     scenario(34, f"members-change-{engine}", "AGR, DUR", engine=engine)(members_change_under_faults)
+    scenario(34, f"a-life-{engine}", "AGR, DUR, EQ", engine=engine)(a_life)
