@@ -38,6 +38,12 @@ def tune_garbage_collection() -> None:
     gc.set_threshold(GC_THRESHOLD, 20, 50)
 
 
+def collect_everything() -> None:
+    """Look once more at what `tune_garbage_collection` has put aside. The process stands still meanwhile."""
+    gc.unfreeze()
+    tune_garbage_collection()
+
+
 def end_process(reactor: Any) -> None:
     """Stop the reactor and end this process with EXIT_FAILED. (twistd by itself would exit with 0.)"""
     reactor.addSystemEventTrigger("after", "shutdown", _leave)

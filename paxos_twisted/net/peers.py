@@ -51,6 +51,7 @@ class PeerLinks:
         rng: random.Random,
     ) -> None:
         self.local = local
+        self.on_newer_epoch: Callable[[], None] = lambda: None
         self.kinds: tuple[type[Any], ...] = get_args(message_type) or (message_type,)
         """The message types."""
         self.links = {
@@ -156,6 +157,8 @@ class PeerLinks:
         rejected = self.local.check_peer(hello, connection.who)
         if rejected is not None:
             self._reject(connection, node, rejected)
+            if rejected.reason == "epoch" and hello.epoch > self.local.epoch:
+                self.on_newer_epoch()
             return None
         self._refusals.pop(node, None)
         old = self.streams.get(node)

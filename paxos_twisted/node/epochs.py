@@ -64,7 +64,7 @@ class Epochs(Service):
         self._again = again
         self._is_busy = False
         self._ended: tuple[Ended, ...] = ()
-        self._looking = LoopingCall(self._look)
+        self._looking = LoopingCall(self.look)
         self._looking.clock = cast(IReactorTime, node.reactor)
 
     def startService(self) -> None:
@@ -118,7 +118,7 @@ class Epochs(Service):
             )
         )
         successor = self._again()
-        successor.ended = self._ended
+        successor.ended, successor.is_successor = self._ended, True
         if parent is not None:
             successor.setServiceParent(parent)
         else:
@@ -130,13 +130,14 @@ class Epochs(Service):
 
     # Behind
 
-    def _look(self) -> None:
-        """See whether the members have changed without this node."""
+    def look(self, *, is_told: bool = False) -> None:
+        """See whether the members have changed without this node. `is_told`: a peer has just said so, and may have no
+        majority without it."""
         parts = self._node.parts
         if self._is_busy or parts is None or self._node.inputs.is_stopped:
             return
         participation = parts.driver.participation
-        if participation.takes_part and not parts.links.is_in_other_epoch:
+        if participation.takes_part and not (is_told or parts.links.is_in_other_epoch):
             return
         self._is_busy = True
         own = Epoch(parts.driver.state.epoch, (), participation.standing.rescue)

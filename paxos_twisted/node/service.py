@@ -55,7 +55,7 @@ from paxos_twisted.observe.http import make_site
 from paxos_twisted.observe.metrics import Metrics, new_registry
 from paxos_twisted.observe.notify import LagProbe, Notifier, Watchdog
 from paxos_twisted.output import dropped_lines
-from paxos_twisted.process import allow_files, end_process, tune_garbage_collection
+from paxos_twisted.process import allow_files, collect_everything, end_process, tune_garbage_collection
 from paxos_twisted.replica.driver import TICK_MS, Driver
 from paxos_twisted.replica.inputs import Inputs
 from paxos_twisted.replica.tail import Ended
@@ -72,6 +72,9 @@ DRAIN_S: Final = 2.0
 
 CLOSE_S: Final = 5.0
 """… and for its store to be closed: a dead disk must not keep the process alive."""
+
+COLLECT_S: Final = 2.0
+"""So long after a change of members the state of the epoch before is freed: clients are served again by then."""
 
 OWN_NAME_S: Final = 15.0
 """A node that starts waits at most this long to hear what its own name means; a name server may start later."""
@@ -164,6 +167,8 @@ class NodeService(MultiService):
         """Why the node had to stop by itself; empty when it had not."""
         self.ended: tuple[Ended, ...] = ()
         """What archives may still want from before the members changed."""
+        self.is_successor = False
+        """This process has been a node of the epoch before."""
         self.findings: list[str] = []
         """What the store said on opening."""
         self.epochs = Epochs(self, again)
@@ -270,6 +275,7 @@ class NodeService(MultiService):
             extras=self._extras,
         )
         parts.driver.tail.ended = self.ended
+        parts.links.on_newer_epoch = lambda: self.epochs.look(is_told=True)
         self.parts = parts
         self.live.tape = Tape(parts, self.events.happenings)
         self.turn.before = parts.clients.take_in
@@ -279,6 +285,8 @@ class NodeService(MultiService):
             return
         if self._tune:
             tune_garbage_collection()
+            if self.is_successor:
+                self.reactor.callLater(COLLECT_S, collect_everything)
         listen = self.config.node(self.node).listen
         self.port = self._listen(listen)
         parts.links.start()

@@ -320,3 +320,11 @@ def test_a_message_type_alone_is_no_union() -> None:
         rng=random.Random(1),
     )  # fmt: skip
     assert links.kinds == (HeartbeatRequest,)
+
+
+def test_a_peer_of_a_newer_epoch_is_told_to_the_node_at_once() -> None:
+    shell = Shell()
+    told: list[bool] = []
+    shell.links.on_newer_epoch = lambda: told.append(True)
+    shell.accept().say(encode(peer_hello(epoch=1)))
+    assert told
