@@ -128,7 +128,9 @@ def _wanted(action: str, nodes: tuple[int, ...], config: Config, newest: NodeSta
         raise click.UsageError(f"Which nodes? For example: paxosctl members {action} 4 5")
     gone, new = {"add": ((), nodes), "remove": (nodes, ()), "replace": (nodes[:1], nodes[1:])}[action]
     if strange := set(gone) - now:
-        fail(f"node {min(strange)} is no member. Nothing was changed")
+        if set(gone) & now or set(new) - now:
+            fail(f"node {min(strange)} is no member. Nothing was changed")
+        click.echo(f"node {min(strange)} is no member", err=True)  # any more, if the command is repeated
     wanted = (now - set(gone)) | set(new)
     if unknown := wanted - now - set(config.members):
         fail(f"node {min(unknown)} is not in {config.path}: write there where it is. Nothing was changed")
@@ -192,8 +194,11 @@ def _change(
     while True:
         looked_s = time.monotonic()
         seen = [status for status in all_statuses(after).values() if isinstance(status, NodeStatus)]
-        is_decided = any(status.epoch > newest.epoch for status in seen)
-        if is_decided and sum(status.ready for status in seen) >= up:
+        ahead = [status for status in seen if status.epoch > newest.epoch]
+        if any((status.members, status.format) != (wanted, format_no) for status in ahead):
+            fail("somebody else has changed the members meanwhile: look at them and ask again")
+        is_decided = bool(ahead)
+        if is_decided and sum(status.ready for status in ahead) >= up:
             return
         now = time.monotonic()
         if not is_decided and now - asked_s >= ASK_AGAIN_S:

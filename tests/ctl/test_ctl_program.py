@@ -122,13 +122,23 @@ def test_members_of_two_clusters_are_never_joined(config: Path, monkeypatch: pyt
     assert (done.exit_code, done.stderr.partition(":")[0]) == (1, "two clusters serve clients")
 
 
+def test_of_two_operators_the_one_who_loses_is_told(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    members = [MemberStatus(node, "") for node in (1, 2, 3)]
+    looks = [cluster(n1=status(1, epoch=epoch, members=members)) for epoch in (1, 1, 0)]
+    monkeypatch.setattr(member_commands, "all_statuses", lambda apis: looks.pop())
+    done = CliRunner().invoke(main.cli, ["members", "remove", "2", "3", "--config", str(config)])
+    assert (done.exit_code, done.stderr.partition(":")[0]) == (1, "somebody else has changed the members meanwhile")
+
+
 @pytest.mark.parametrize(
     ("words", "outcome"),
     [
         ("remove 2 3", "1"),
         ("replace 2 2", "1 2 3"),
         ("remove 2", "that would be 2 members"),
-        ("remove 4", "node 4 is no member"),
+        ("remove 4 5", "1 2 3"),
+        ("replace 4 3", "1 2 3"),
+        ("remove 3 4", "node 4 is no member"),
         ("add 4 5", "node 4 is not in"),
         ("replace 2", "Which nodes?"),
         ("set 2", "`members set` takes no nodes"),
