@@ -22,6 +22,7 @@ from twisted.internet.defer import Deferred, DeferredList
 from paxos_twisted.address import Address, parse_address
 from paxos_twisted.foreign import visible
 from paxos_twisted.identity import Identity
+from paxos_twisted.limits import NODES_MAX
 from paxos_twisted.net.reactor import Clock, DelayedCall, Endpoint
 from paxos_twisted.net.transport import TcpEndpoint
 from paxos_twisted.types import ClientId
@@ -100,6 +101,7 @@ class Pool:
         self.trouble = ""  # what went wrong last, for people; "" while all is well
         self._reactor = reactor
         self._addresses = tuple(dict.fromkeys(addresses))
+        self._given = len(self._addresses)  # behind these stand the last leaders that we were sent to
         self._cluster = cluster
         self._token = "" if identity is None else identity.token
         self._rng = rng or Random()
@@ -242,6 +244,9 @@ class Pool:
             return
         self.is_settled = True
         self._hint = connection.address
+        if connection.address not in self._addresses:  # a new member: one day all that we were given may be gone
+            learned = (*self._addresses[self._given :], connection.address)
+            self._addresses = self._addresses[: self._given] + learned[-NODES_MAX:]
         self._pause_s = self.patience.pause_min_s
         self.trouble = ""
         self._asked.clear()

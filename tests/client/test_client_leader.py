@@ -54,6 +54,20 @@ def test_redirects_to_ever_new_addresses_end_the_round(stage: Stage) -> None:
         stage.run(1)
 
 
+def test_a_new_member_that_has_led_is_asked_when_all_old_ones_are_gone(stage: Stage) -> None:
+    new = Node(stage, len(stage.nodes))
+    stage.nodes.append(new)
+    session = stage.pool.session()
+    stage.submit(session, OP)
+    old = stage.nodes[0].welcome(stage.nodes[0].redirection(new))
+    new.welcome().answer(*new.hears_requests())
+    old.close()
+    new.close()
+    stage.submit(session, OP)
+    never_reached_but(stage, new)
+    assert new.is_dialled
+
+
 def test_a_redirect_to_no_address_is_like_no_leader(stage: Stage) -> None:
     first = stage.nodes[0]
     stage.submit(stage.pool.session(), OP)
