@@ -48,6 +48,7 @@ class Parts(NamedTuple):
     links: PeerLinks
     clients: ClientPort
     hasher: StateHasher
+    date: AgreedTime
 
 
 def message_type(config: Config) -> Any:
@@ -166,7 +167,7 @@ def assemble(
     group = group_of(application)(metrics.labels, application)
     metrics.collector.groups.append(group)
     metrics.collector.before.append(lambda: driver.contain("metrics", group.refresh))
-    return Parts(driver, links, clients, StateHasher(connections.clock, state, driver.coverage))
+    return Parts(driver, links, clients, StateHasher(connections.clock, state, driver.coverage), date)
 
 
 def _answer_delay(extras: Extras, application: Application, connections: Connections) -> AnswerDelay | None:

@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 from twisted.web.server import Request
 
-from paxos_twisted.address import parse_address
+from paxos_twisted.address import Address, parse_address
 from paxos_twisted.clock import date_ns
 from paxos_twisted.config.config import Config
 from paxos_twisted.net.reactor import Clock
@@ -58,7 +58,7 @@ class Live:
         film = Film(shared.cluster, shared.engine, shared.application, self._config.members, 0)
         policy = (
             "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; font-src data:; "
-            f"connect-src 'self' {' '.join(nodes.values())}"
+            f"connect-src 'self' {' '.join(_source(node.http) for node in self._config.nodes if node.http)}"
         )
         return Reply(
             200,
@@ -77,6 +77,8 @@ class Live:
             self._made = now
             self._add(self.tape.reel())
         now_us = date_ns(time.monotonic_ns()) // 1000
+        if after > now_us:  # the clock was set back
+            after = self._reels[-1][0] - 1 if self._reels else 0
         told_us = now_us if self.tape is None else self._reels[-1][0]
         reels = b",".join(reel for end, reel in self._reels if end > after)
         story = b"[]" if after or self.tape is None else msgspec.json.encode(self.tape.story())
@@ -96,6 +98,9 @@ class Live:
         return sentence(200, "done", *self._sharing(request))
 
     def _add(self, reel: Reel) -> None:
+        if self._reels and reel.end < self._reels[-1][0]:  # the clock was set back: they would be told again and again
+            self._reels.clear()
+            self._bytes = 0
         text = msgspec.json.encode(reel)
         self._reels.append((reel.end, text))
         self._bytes += len(text)
@@ -110,3 +115,8 @@ class Live:
             return ()
         is_ours = any(node.http is not None and node.http.place == place for node in self._config.nodes)
         return (("Access-Control-Allow-Origin", origin),) if is_ours else ()
+
+
+def _source(address: Address) -> str:
+    """An address in a Content-Security-Policy, which cannot name hosts with an underscore, or IPv6 addresses."""
+    return f"http://*:{address.port}" if "_" in address.host or ":" in address.host else f"http://{address}"

@@ -31,6 +31,7 @@ from paxos_twisted.observe.http import Action, Refusal, Reply
 from paxos_twisted.observe.lines import Story
 from paxos_twisted.observe.node_api import MemberStatus
 from paxos_twisted.observe.stream import Stream
+from paxos_twisted.replica.agreed_time import AgreedTime
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.inputs import Inputs
 from paxos_twisted.storage.archive import GONE, Passage, seal_passage
@@ -43,6 +44,10 @@ log = Logger()
 
 DECIDED_S: Final = 1.5
 """A change that is not decided by then may be lost: whoever has ordered it is told so before he stops to listen."""
+
+WRONG_MS: Final = 5000
+"""A clock that is so far from what most nodes believe does not say which certificates are taken back: that date stays.
+A nearer one does, because the others are heard a little late, and a certificate may be only a moment old."""
 
 NOT_DONE: Final = {
     "unknown": "there is no user {name}",
@@ -242,8 +247,9 @@ class Orders:
             Refusal: this node takes no commands, or the cluster does not know users.
             ValueError: the change makes no sense.
         """
-        change = _change_of(order) if order else None
-        driver = self._running({}).driver
+        parts = self._running({})
+        change = _change_of(order, parts.date) if order else None
+        driver = parts.driver
         if not driver.takes_commands:
             raise Refusal(f"node {driver.node} takes no commands{_whoever(driver.leader)}")
         users = driver.state.users
@@ -313,14 +319,18 @@ class _Wish(msgspec.Struct, forbid_unknown_fields=True):
     bytes_max: Annotated[int, Meta(ge=0, lt=1 << 53)] = 0
 
 
-def _change_of(order: dict[str, Any]) -> UserChange:
+def _change_of(order: dict[str, Any], date: AgreedTime) -> UserChange:
     try:
         wish = msgspec.convert(order, _Wish)
     except msgspec.ValidationError as error:
         raise ValueError(f"users: {error}") from error
     if not USER_NAMES.fullmatch(wish.name):
         raise ValueError(f"a user cannot be called {wish.name!r}; use small letters and digits")
+    if not date.is_known:
+        raise Refusal("the node has just started, and does not know yet what date it is")
     now_ms = time.time_ns() // 1_000_000
+    if abs(now_ms - date()) > WRONG_MS:
+        now_ms = date()
     return UserChange(secrets.token_hex(8), now_ms, **msgspec.structs.asdict(wish))
 
 
