@@ -1,9 +1,11 @@
 """paxosctl archive: every command of a running cluster, in a folder. See `paxos_twisted.storage.archive`."""
 
+import calendar
 import signal
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -27,8 +29,11 @@ PATIENCE_S: Final = 5.0
 """If only some nodes say that commands are gone, the others may still have them: they may be on their way into the next
 epoch."""
 
-BACKUP_MS: Final = 86_400_000
+BACKUP_S: Final = 86_400
 """A new backup is made each day, so that a restore has the commands of a day to repeat at most."""
+
+NAME: Final = "%Y-%m-%dT%H%M%SZ"
+"""Of a backup and its log."""
 
 
 @click.command()
@@ -79,6 +84,8 @@ class Archive:
         self._node = NO_NODE  # that is asked first
         self._trouble = ""
         self._polled = self._followed = time.monotonic()
+        age_ms = 0 if self._log is None else max(_now_ms() - self._log.begun_ms, 0)
+        self._backed_up = time.monotonic() - age_ms / 1000
 
     def run(self) -> None:
         """Until ctrl-C."""
@@ -90,7 +97,7 @@ class Archive:
                 log = self._log
                 if log is None or not self._follow(log):
                     self._begin(least_busy(self._look()))
-                elif _now_ms() - log.begun_ms >= BACKUP_MS:  # others may have another log
+                elif time.monotonic() - self._backed_up >= BACKUP_S:  # others may have another log
                     self._begin(self._apis.get(self._node) or least_busy(self._apis))
                 time.sleep(POLL_S)
         finally:
@@ -146,7 +153,7 @@ class Archive:
             self._complain("no node answers")
             return
         self._node = api.node
-        file = self._folder / time.strftime(f"%Y-%m-%dT%H%M%SZ{BACKUP}", time.gmtime())
+        file = self._folder / f"{self._next_name()}{BACKUP}"
         if file.exists():
             return
         new: list[LogFile] = []
@@ -168,6 +175,7 @@ class Archive:
                 log.path.unlink(missing_ok=True)
             return
         (self._log,) = new
+        self._backed_up = time.monotonic()
         if old is not None:
             old.close()
         if old is not None and (old.log != head.log or old.slot < head.slot):
@@ -177,13 +185,21 @@ class Archive:
                 missing=[old.seen_ms, self._log.begun_ms],
             )
         self._say(f"{file.name}: the state after slot {head.slot}; commands follow", backup=str(file), slot=head.slot)
-        self._forget()
+        self._forget(min(_now_ms(), head.date_ms))  # one wrong clock deletes nothing
 
-    def _forget(self) -> None:
+    def _next_name(self) -> str:
+        """The date; but behind all names that are there, whatever the clock says: the last one is restored."""
+        date_s = _now_ms() // 1000
+        for path in logs_in(self._folder):
+            with suppress(ValueError):  # somebody has renamed it
+                date_s = max(date_s, calendar.timegm(time.strptime(path.stem, NAME)) + 1)
+        return time.strftime(NAME, time.gmtime(date_s))
+
+    def _forget(self, now_ms: int) -> None:
         """Delete what is too old, but never the newest backup before that time."""
         if self._keep is None:
             return
-        oldest = time.strftime("%Y-%m-%dT%H%M%SZ", time.gmtime(_now_ms() / 1000 - self._keep * 86_400))
+        oldest = time.strftime(NAME, time.gmtime(now_ms / 1000 - self._keep * 86_400))
         old = [path for path in logs_in(self._folder) if path.stem <= oldest]
         for path in old[:-1]:
             path.with_suffix(BACKUP).unlink()

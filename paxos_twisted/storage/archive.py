@@ -156,7 +156,7 @@ class LogFile:
         """
         passage, page = open_passage(sealed), Page(date_ms, sealed)
         self.seen_ms = date_ms
-        if passage.runs or passage.next or date_ms - self._written_ms >= QUIET_MS:
+        if passage.runs or passage.next or abs(date_ms - self._written_ms) >= QUIET_MS:
             self._append(page)
             self.log, self.slot = passage.end
         else:

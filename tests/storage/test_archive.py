@@ -6,6 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -14,10 +15,11 @@ from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.core.command import Command
 from paxos_twisted.core.engine import DecidedRun
 from paxos_twisted.core.replicated import ReplicatedState
+from paxos_twisted.ctl import archive
 from paxos_twisted.ctl.replay import Point, Replay, Stretch, check_archive, read_archive
 from paxos_twisted.formats import NEWEST
 from paxos_twisted.replica.tail import Tail
-from paxos_twisted.storage.archive import LogFile, Passage, newest_log, seal_passage
+from paxos_twisted.storage.archive import LogFile, Passage, logs_in, newest_log, seal_passage
 from paxos_twisted.storage.backup import Head, stream
 from paxos_twisted.types import ClientId, Slot
 
@@ -169,3 +171,29 @@ def test_a_tail_knows_its_own_log_only_and_what_it_has_kept(monkeypatch: pytest.
     kept = node.tail.behind(node.tail.log, Slot(100))
     assert kept is not None
     assert [run.slot for _, run in kept.runs] == [101, 102, 103]
+
+
+@pytest.mark.parametrize("wrong_days", [365, -365])
+def test_a_wrong_clock_neither_deletes_backups_nor_hides_new_ones(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, wrong_days: int
+) -> None:
+    node = Node()
+    writer = archive.Archive(Mock(apis=lambda config: {}), Mock(), tmp_path, keep=3)
+
+    def fetch(api: object, file: Path, meanwhile: Callable[[Head], None]) -> object:
+        made = node.back_up(tmp_path)
+        for kind in ".log", ".backup":
+            made.path.with_suffix(kind).rename(file.with_suffix(kind))
+        head = Mock(log=made.log, slot=made.slot, date_ms=DAY_MS + day * 86_400_000)
+        meanwhile(head)
+        return Mock(head=head)
+
+    monkeypatch.setattr(archive, "fetch", fetch)
+    for day, kept in enumerate([1, 2, 3, 4, 4, 4, 4]):
+        date_ms = DAY_MS + (day + wrong_days * (day == 5)) * 86_400_000
+        monkeypatch.setattr(archive, "_now_ms", Mock(return_value=date_ms))
+        node.decide(1)
+        writer._begin(Mock())
+        assert paid(tmp_path) == day + 1
+        assert len(logs_in(tmp_path)) >= kept
+    assert len(logs_in(tmp_path)) == kept
