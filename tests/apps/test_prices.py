@@ -13,7 +13,7 @@ from paxos_twisted.apps.auction.limits import AUCTIONS_LISTED_MAX
 from paxos_twisted.apps.chat import state_machine as chat
 from paxos_twisted.apps.chat.limits import CHAT_PAGE_MESSAGES_MAX
 from paxos_twisted.apps.kv import state_machine as kv
-from paxos_twisted.apps.kv.limits import KV_PAGE_KEYS_MAX
+from paxos_twisted.apps.kv.limits import KV_OWNER_KEYS_MAX, KV_PAGE_KEYS_MAX
 from paxos_twisted.core.application import Application
 from paxos_twisted.core.replicated import ReplicatedState, digest_of, pieces_of
 from paxos_twisted.types import Slot
@@ -136,6 +136,25 @@ def test_what_is_derived_is_the_same_after_a_snapshot(make: Callable[[], Any], d
         op = draw(rng)
         assert state.application.apply(op, 1) == other.application.apply(op, 1)
     assert derived(other.application) == derived(state.application)
+
+
+@pytest.mark.parametrize("count", [3, 7, 128])
+def test_keys_that_are_written_together_are_not_much_cheaper(count: int) -> None:
+    """Beside what the store does, each row is counted for its user."""
+    keys = tuple(map(str, range(count)))
+    pairs = tuple(kv.Pair(key, b"") for key in keys)
+    for op in kv.Update(pairs), kv.Update((), pairs[:1], pairs), kv.Release(1, keys):
+        assert kv.KeyValueStore().price(op) >= count / 3
+
+
+def test_a_release_is_cheap_however_many_keys_the_owner_keeps() -> None:
+    store = kv.KeyValueStore()
+    store.apply(kv.KeepAlive(1, 1000), 1)
+    for number in range(KV_OWNER_KEYS_MAX):
+        store.apply(kv.Hold(str(number), b"", 1), 1)
+    with counted() as steps:
+        store.apply(op := kv.Release(1, ("0",)), 1)
+    assert steps.count <= STEPS_PER_PRICE * store.price(op)
 
 
 def test_auctions_are_due_in_the_order_of_their_deadlines() -> None:

@@ -308,7 +308,7 @@ class KeyValueStore(Application):
         return (f"read {topic}",)
 
     def price(self, op: KvOp) -> int:
-        """Reads may answer with as much as a value or a page holds."""
+        """Reads may answer with as much as a value or a page holds. A key that is written costs half a command."""
         price = _PRICES.get(type(op))
         if price is not None:
             return price
@@ -318,10 +318,10 @@ class KeyValueStore(Application):
             case Look():
                 return 12 + len(op.keys) // 8
             case Update():
-                return 1 + (len(op.then) + len(op.when) + len(op.otherwise)) // 8
+                return max(len(op.then), len(op.otherwise), 2) // 2 + len(op.when) // 8
             case _:
                 assert type(op) is Release
-                return 1 + len(op.keys) // 8
+                return 1 + len(op.keys) // 2
 
     def grows(self, op: KvOp) -> bool:
         """What brings a value, or an owner. Owners that are there can always say so."""
@@ -536,10 +536,9 @@ class KeyValueStore(Application):
                 self._delete(key)
             else:
                 all_there = False
-        given_back = dict.fromkeys(op.keys)
-        left = tuple([key for key in owner.keys if key not in given_back])
-        self.bytes -= _lengths(owner.keys) - _lengths(left)
-        owner.keys = left
+        left = dict.fromkeys(owner.keys, True)
+        self.bytes -= _lengths([key for key in op.keys if left.pop(key, False)])
+        owner.keys = tuple(left)
         owner.spoken += 1
         if op.spoken and not left:
             self.owners.pop(op.owner)
