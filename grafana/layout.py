@@ -6,6 +6,7 @@ from left to right, so nothing can overlap, and the order in the source is the o
 
 import copy
 import json
+import re
 from typing import Final, NamedTuple
 
 import msgspec
@@ -101,8 +102,9 @@ def dashboard(page: Page) -> model.Dashboard:
 
 
 def written(page: Page) -> str:
-    """The JSON of the page, sorted, as it is committed."""
-    return json.dumps(dashboard(page), cls=JSONEncoder, sort_keys=True, indent=2, ensure_ascii=False) + "\n"
+    """The JSON of the page, sorted, as it is committed. Each override is one line: there are hundreds."""
+    text = json.dumps(dashboard(page), cls=JSONEncoder, sort_keys=True, indent=2, ensure_ascii=False) + "\n"
+    return re.sub(r'(?ms)^( +)\{\n +"matcher".*?^\1\}', lambda found: re.sub(r"\n +", " ", found[0]), text)
 
 
 def _placed(page: Page) -> list[Panel | model.RowPanel]:

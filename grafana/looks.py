@@ -1,6 +1,5 @@
 """Kinds of panels. Each has a title, one sentence that says what it shows, a unit, and thresholds if any are known."""
 
-import re
 from collections.abc import Sequence
 from typing import Any, Final, Protocol, Self, TypeVar
 
@@ -41,21 +40,26 @@ NODE_COLOURS: Final = (
     "#3b8fd4", "#cc79a7", "#d9c02b", "#7fc4ee", "#8f6fc2", "#9a8f5a", "#2f5f9e", "#8c4a6d", "#e3dc9a",
 )  # fmt: skip
 """Of the nodes, on every page; none of them means good or bad. Larger ids are shown as numbers."""
-SERIES_COLOURS: Final = {
-    **{f"node {node}\\b": colour for node, colour in enumerate(NODE_COLOURS, 1)},
-    "ok$": GOOD,
-    "(rejected|duplicate)$": "#8fb8a8",
-    "(redirected|no_leader)$": WARN,
-    "(unknown|overloaded|refused|disk_full|timeout|preempted)$": "#b8743a",
-    "error$": BAD,
-    "(50 of 100|longest so far)$": "#7fc4ee",
-    "(90 of 100|waits now)$": "#3b8fd4",
-    "99 of 100$": "#2f5f9e",
-    "multipaxos": "#3b8fd4",
-    "epaxos": WARN,
-    "primary-backup": "#8f6fc2",
+LABEL_COLOURS: Final = {
+    "node {{node}}": {f"node {node}\\b": colour for node, colour in enumerate(NODE_COLOURS, 1)},
+    "{{outcome}}": {
+        "ok$": GOOD,
+        "(rejected|duplicate)$": "#8fb8a8",
+        "(redirected|no_leader)$": WARN,
+        "(unknown|overloaded|refused|disk_full|timeout|preempted)$": "#b8743a",
+        "error$": BAD,
+    },
+    "{{engine}}": {"multipaxos": "#3b8fd4", "epaxos": WARN, "primary-backup": "#8f6fc2"},
 }
-"""Lines that mean the same have one colour everywhere, by the beginning of their name. Others take a palette's next."""
+"""Lines that mean the same have one colour everywhere: how a legend begins -> how its lines' names begin -> colour."""
+LINE_COLOURS: Final = {
+    "50 of 100": "#7fc4ee",
+    "90 of 100": "#3b8fd4",
+    "99 of 100": "#2f5f9e",
+    "longest so far": "#7fc4ee",
+    "waits now": "#3b8fd4",
+}
+"""The same for legends without a label. Other lines take a palette's colours."""
 NODE_NAMES: Final[Names] = {
     -1: ("nobody", BAD),
     **{node: (f"node {node}", colour) for node, colour in enumerate(NODE_COLOURS, 1)},
@@ -132,10 +136,9 @@ def lines(
     if wide:
         scale = build_common.ScaleDistributionConfig().type(common.ScaleDistribution.SYMLOG).log(10)
         look.scale_distribution(scale.linear_threshold(1)).min(0)
-    for name, colour in SERIES_COLOURS.items():
-        if any(_may_match(name, query.legend) for query in queries):
-            fixed = {"mode": "fixed", "fixedColor": colour}
-            look.override_by_regexp(f"/^{name}/", [model.DynamicConfigValue("color", fixed)])
+    for name, colour in {name: colour for query in queries for name, colour in _colours(query.legend).items()}.items():
+        fixed = {"mode": "fixed", "fixedColor": colour}
+        look.override_by_regexp(f"/^{name}/", [model.DynamicConfigValue("color", fixed)])
     # A gap of a few scrapes is what a crash looks like: it is not bridged.
     look.span_nulls(False)
     if stacked or bars:
@@ -295,11 +298,11 @@ def _target(query: Query, ref: str, *, is_heat: bool) -> prometheus.Dataquery:
     return target.instant() if query.now else target.range()
 
 
-def _may_match(name: str, legend: str) -> bool:
-    """Whether a line with this legend can have a name that begins so."""
-    if legend.startswith("node"):
-        return name.startswith("node")
-    return legend.startswith("{{") or re.match(name, legend) is not None
+def _colours(legend: str) -> dict[str, str]:
+    """Of the lines that a query with this legend can have."""
+    if legend in LINE_COLOURS:
+        return {legend: LINE_COLOURS[legend]}
+    return next((colours for start, colours in LABEL_COLOURS.items() if legend.startswith(start)), {})
 
 
 def _colour_cells(look: table.Panel, column: str, names: Names) -> None:

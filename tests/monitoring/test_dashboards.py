@@ -192,3 +192,15 @@ def test_the_sdk_is_pinned_exactly() -> None:
     """[conventions CV-21] An unpinned install resolves to models of an old Grafana."""
     text = (ROOT / "pyproject.toml").read_text(encoding="utf-8")
     assert re.findall(r'"grafana-foundation-sdk([^"]*)"', text) == ["==0.0.21"]
+
+
+def test_only_panels_about_nodes_have_their_colours() -> None:
+    for where, panel in PLOTS:
+        if "^node" in json.dumps(panel["fieldConfig"]):
+            assert any(target["legendFormat"].startswith("node") for target in panel["targets"]), where
+
+
+def test_runbooks_name_panels_where_they_are() -> None:
+    there = {(panel["title"], load(path)["title"]) for path in DASHBOARDS for panel in panels(load(path))}
+    named = re.findall(r"\*([^*]+)\* \(dashboard \*([^*]+)\*\)", (ROOT / "docs/runbooks.md").read_text())
+    assert {(panel, f"Paxos: {page}") for panel, page in named} <= there
