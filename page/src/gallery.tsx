@@ -1,7 +1,7 @@
 // All safety rules, each with the film that shows why it is needed. See `paxos_twisted.lab.simulator.gallery`.
 import "./gallery.css";
 
-export interface Entry { engine: string; name: string; rule: string; end: string; sentences: number; why: string }
+export interface Entry { engine: string; name: string; rule: string; end: string; sentences: number }
 
 export const ENGINES: Record<string, string> = { multipaxos: "Multi-Paxos", epaxos: "EPaxos", "primary-backup": "primary-backup" };
 
@@ -19,8 +19,8 @@ export function Gallery({ entries }: { entries: Entry[] }) {
             <ul>{mine.filter((entry) => entry.end).map(({ name, rule, end, sentences }) => (
               <li><a href={`${name}.html`}><b>{rule}</b><span>{end}</span><small>{sentences} sentences</small></a></li>
             ))}</ul>
-            {without.length > 0 && <details><summary>{without.length} more rules, without a film</summary>
-              <ul>{without.map(({ name, rule, why }) => <li><b>{rule}</b><span>{why} This shows it: <code>paxossim mutants {name}</code></span></li>)}</ul></details>}
+            {without.length > 0 && <details><summary>Without a film: {without.length}</summary>
+              <ul>{without.map(({ name, rule }) => <li><b>{rule}</b><span>No run of a cluster was found that misses it. See <code>paxossim mutants {name}</code></span></li>)}</ul></details>}
           </section>
         );
       })}

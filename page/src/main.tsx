@@ -14,7 +14,7 @@ import { OwnOrders } from "./orders";
 import { PARTS } from "./parts";
 import { link, place } from "./server";
 import { drawStage, ROLES } from "./stage";
-import { calm, chosen, film, follow, follows, go, hidden, linked, live, playing, query, speed, t, watch } from "./state";
+import { backwards, calm, chosen, film, follow, follows, go, hidden, linked, live, playing, query, speed, t, watch } from "./state";
 import { drawTimeline } from "./timeline";
 
 const shade = signal(0);
@@ -99,7 +99,7 @@ function served(f: Film, now: number): string {
   if (!f.file.live) return "Every client is served.";
   if (f.file.told) return Array.from({ length: f.file.clients }, (_, client) => f.isHere(client, now)).some(Boolean) ? "Every client is served." : "";
   const answers = f.answers.reduce((sum, told) => sum + (told.t > now - 1000 && told.t <= now ? told.count : 0), 0);
-  return answers ? `${answers.toLocaleString("en")} answer${answers > 1 ? "s" : ""} a second.` : "No client asks for anything.";
+  return answers ? `${answers.toLocaleString("en")} answer${answers > 1 ? "s" : ""} a second.` : f.answers.some((told) => told.count && Math.abs(told.t - now) < 10_000) ? "" : "No client asks for anything."; // a slow page hears of answers late
 }
 
 function Headline() {
@@ -219,16 +219,22 @@ function turn(): void {
   playing.value ? go(t.value) : go(t.value < end || live.value ? t.value : start, true);
 }
 
+function rewind(): void {
+  go(t.value, !backwards.value);
+  backwards.value = playing.value;
+}
+
 function Controls() {
   return (
     <div class="controls">
       <button aria-label="Event before" onClick={() => step(-1)}><svg viewBox="0 0 16 16"><path d="M4 3v10M13 3 6.5 8l6.5 5z" /></svg></button>
+      <button aria-label="Play backwards" aria-pressed={backwards.value} onClick={rewind}><svg viewBox="0 0 16 16"><path d="M11.5 3 4 8l7.5 5z" /></svg></button>
       <button class="play" aria-label={playing.value ? "Pause" : "Play"} onClick={turn}>
         <svg viewBox="0 0 16 16">{playing.value ? <path d="M5 3v10M11 3v10" /> : <path d="M5 2.5 13 8l-8 5.5z" />}</svg>
       </button>
       <button aria-label="Next event" onClick={() => step(1)}><svg viewBox="0 0 16 16"><path d="M12 3v10M3 3l6.5 5L3 13z" /></svg></button>
       <div class="speeds" role="group" aria-label="Speed">
-        {SPEEDS.map(([ms, name]) => <button aria-pressed={!follows.value && speed.value === ms} onClick={() => { go(t.value, playing.value); speed.value = ms; }}>{name}</button>)}
+        {SPEEDS.map(([ms, name]) => <button aria-pressed={!follows.value && speed.value === ms} onClick={() => { follows.value = false; speed.value = ms; }}>{name}</button>)}
         {live.value && <button aria-pressed={follows.value} onClick={follow}>Live</button>}
       </div>
     </div>
@@ -247,7 +253,7 @@ function Page() {
   if (!f) return <p class="loading">{live.value ? "Asking the nodes …" : "Opening the film …"}</p>;
   const pick = (what: Message | Call | undefined) => { isHelp.value = false; chosen.value = (what && "client" in what ? f.carrier(what) : what) ?? null; if (what) go(t.value); };
   return (
-    <main class={f.file.rule ? `rule ${f.file.proposals ? "" : "bare"}` : ""}>
+    <main class={f.file.rule ? `rule ${f.file.proposals ? "" : "bare"}` : ""} style={{ "--nodes": f.file.nodes.length }}>
       <nav><strong>Paxos-Twisted</strong><Parts />{f.file.rules && <a href={f.file.rules}>All rules</a>}<button class="key" aria-expanded={isHelp.value} onClick={toggleHelp}>Help</button><span>{f.file.claim ? f.file.title : <>{f.file.rule ? "The shipped engine with one rule switched off" : f.file.title} · {f.file.nodes.length} nodes, {ENGINES[f.file.engine] ?? f.file.engine}, {f.file.application} · {live.value ? "live" : f.file.live ? "recorded" : "simulated"}</>}</span></nav>
       <Headline />
       <section class="now"><Picture name="stage" label="The cluster now" draw={(ctx, w, h) => { dots = drawStage(ctx, film.value!, t.value, w, h, linked.value, hidden.value, speed.value * (f.file.live ? 0.2 : 0.05)); }}
@@ -270,8 +276,9 @@ function far(a: { x0: number; y0: number; x1: number; y1: number }, x: number, y
   return Math.hypot(a.x0 + s * dx - x, a.y0 + s * dy - y);
 }
 
+const within = (time: number) => Math.max(film.value!.file.start, Math.min(film.value!.file.end, time));
+
 let before = 0, moved = 0;
-(window as any).frames_drawn = 0;
 function tick(now: number): void {
   const one = live.value;
   if (one && one.now() > -Infinity) {
@@ -281,19 +288,19 @@ function tick(now: number): void {
   }
   const f = film.value;
   if (f && playing.value && !follows.value) {
-    t.value = Math.min(f.file.end, t.value + ((now - before) / 1000) * speed.value);
-    if (t.value >= f.file.end) playing.value = false;
+    t.value = within(t.value + ((now - before) / 1000) * (backwards.value ? -speed.value : speed.value));
+    if (t.value === (backwards.value ? f.file.start : f.file.end)) go(t.value);
   }
-  (window as any).frames_drawn++;
   before = now;
   requestAnimationFrame(tick);
 }
 addEventListener("keydown", (event) => {
+  if (!film.value || (event.target as Element).matches("input, select")) return;
   if (event.key === " " && (event.target as Element).matches("button:focus-visible")) return; // it means that button
   if (event.key === "End" && live.value) follow();
-  if (event.key === " ") { event.preventDefault(); turn(); }
-  if (event.key === "ArrowRight") event.shiftKey ? step(1) : go(t.value + 1);
-  if (event.key === "ArrowLeft") event.shiftKey ? step(-1) : go(t.value - 1);
+  if (event.key === " ") { event.preventDefault(); event.shiftKey ? rewind() : turn(); }
+  if (event.key === "ArrowRight") event.shiftKey ? step(1) : go(within(t.value + 1));
+  if (event.key === "ArrowLeft") event.shiftKey ? step(-1) : go(within(t.value - 1));
   if (event.key === "ArrowUp" && chosen.value) { event.preventDefault(); choose(chosen.value.cause); } // what led to it
   if (event.key === "ArrowDown" && chosen.value) { event.preventDefault(); choose(chosen.value.effects[0]); }
   if (event.key === "Escape") { chosen.value = null; isHelp.value = false; }

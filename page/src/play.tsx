@@ -4,7 +4,7 @@ import { Film, type FilmFile } from "./film";
 import type { Part } from "./parts";
 import { connect, link, place } from "./server";
 import { ROLES } from "./stage";
-import { calm, chosen, film, playing, speed, t } from "./state";
+import { calm, chosen, film, go, playing, speed, t } from "./state";
 
 interface Told {
   film: FilmFile; title: string; text: string[]; tasks: [ask: string, then: string][]; done: number;
@@ -45,7 +45,7 @@ function show(news: Told): void {
   if (t.value < before || t.value > one.file.end) t.value = before;
   if (calm.matches) t.value = one.file.end;
   speed.value = Math.max(20, (one.file.end - t.value) / SECONDS);
-  playing.value = t.value < one.file.end;
+  go(t.value, t.value < one.file.end);
   requestAnimationFrame(() => { if (document.activeElement === document.body) document.querySelector<HTMLElement>(".game li button")?.focus(); });
 }
 

@@ -8,6 +8,7 @@ export const film = signal<Film | null>(null);
 export const t = signal(0);
 export const speed = signal(Number(query.get("speed") ?? 20)); // film's milliseconds in a second of ours
 export const playing = signal(false);
+export const backwards = signal(false); // while it plays
 export const chosen = signal<Message | null>(null);
 export const hidden = signal<Set<string>>(new Set(["heartbeat"])); // families of messages that are not shown
 export const live = signal<Live | null>(null);
@@ -21,12 +22,12 @@ export function watch(one: Live): void {
   follow();
 }
 
-export function follow(): void { follows.value = playing.value = true; speed.value = 1000; chosen.value = null; }
+export function follow(): void { backwards.value = false; follows.value = playing.value = true; speed.value = 1000; chosen.value = null; }
 
 /** Whoever chooses a moment wants to look at it. */
 export function go(time: number, isPlaying = false): void {
   if (follows.value) speed.value = 20;
-  follows.value = false; playing.value = isPlaying; t.value = time;
+  follows.value = backwards.value = false; playing.value = isPlaying; t.value = time;
 }
 
 export const calm = matchMedia("(prefers-reduced-motion: reduce)"); // then films do not move all the time

@@ -61,6 +61,10 @@ def test_somebody_does_a_lesson_and_wins_a_game(address: str, tmp_path: Path) ->
         assert page.run("document.querySelector('h1').innerText").startswith("Nobody leads.")
         press("Start: node 1")
         assert "That was all." in text()
+        page.press("ArrowRight")
+        assert page.run("page.t.value === page.film.value.file.end")
+        page.run("""document.querySelector('[aria-label="Play backwards"]').click()""")
+        page.wait("page.t.value < page.film.value.file.end")
 
         page.open(f"{address}/play/1-one-promise")
         page.wait("document.querySelector('h2')?.innerText === 'One promise is enough'")
