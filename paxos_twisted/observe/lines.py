@@ -6,7 +6,9 @@ import msgspec
 
 DECIDED: Final = "decided"
 FAULT: Final = "fault"
-"""Only simulated clusters tell what is done to them."""
+CHANGE: Final = "change"
+READ: Final = "read"
+"""Only simulated clusters tell these three: what is done to processes and links; to disks, clocks and users; and reads."""
 
 
 class Line(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -31,6 +33,11 @@ class Line(msgspec.Struct, frozen=True, omit_defaults=True):
     """It is about all slots from `slot` on."""
     clients: tuple[str, ...] = ()
     """Whose commands are in it, by the first digits of their ids."""
+
+    @property
+    def time_ms(self) -> int:
+        """As films count."""
+        return self.time_ns // 1_000_000
 
     def is_about(self, slot: str) -> bool:
         """Whether it is about a slot; with EPaxos about an instance, such as 0.4."""

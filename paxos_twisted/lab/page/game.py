@@ -201,9 +201,7 @@ class Game:
         elif verb in ("cut", "mend"):
             self._cut_off(self._node(what), is_cut=verb == "cut")
         elif verb == "wipe":
-            node = self._node(what)
-            cluster.lose_disk(node)
-            self._tell("fault", f"Node {node} gets an empty disk.", node)
+            cluster.lose_disk(self._node(what))
         elif verb in STRIKES:
             STRIKES[verb](cluster, self._node(what))
         elif verb == "wait":

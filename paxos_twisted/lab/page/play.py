@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from paxos_twisted.lab.page.lessons import Attempt, Lesson
 from paxos_twisted.lab.page.server import Part, Session, Tell
-from paxos_twisted.lab.simulator.shortest import slot_in
+from paxos_twisted.lab.simulator.telling import slots_in
 
 GAMES_MAX: Final = 10
 """At once, in each part. Who begins another one ends the game that has rested for longest."""
@@ -64,8 +64,8 @@ class Player(Session):
         if lesson.cluster.network:
             kept = [(number, one.src, one.dst, one.kind, one.text) for number, (_, _, one) in game.kept.items()]
             film |= {"kept": kept, "proposals": game.proposals()}
-        if slot := slot_in(game.harm):
-            film["slot"] = int(slot)
+        if slots := slots_in(game.harm):
+            film["slot"] = int(slots[0])
         self._tell(
             {
                 "film": film,

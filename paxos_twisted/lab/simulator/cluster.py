@@ -34,10 +34,12 @@ from paxos_twisted.lab.simulator.scheduler import Scheduler, VirtualClock
 from paxos_twisted.lab.simulator.sockets import Endpoint
 from paxos_twisted.lab.simulator.story import Story
 from paxos_twisted.lab.simulator.subjects import SUBJECTS
+from paxos_twisted.lab.simulator.telling import listed
 from paxos_twisted.lab.simulator.trace import Trace
 from paxos_twisted.lab.simulator.users import User
 from paxos_twisted.limits import LIMITS, Limits
 from paxos_twisted.net.faults import FaultLayer, Rule
+from paxos_twisted.observe.lines import CHANGE
 from paxos_twisted.replica.participation import Part
 from paxos_twisted.storage.directory import FirstState
 from paxos_twisted.types import NodeId
@@ -311,6 +313,11 @@ class Cluster:
         if self.story is not None:
             self.story.struck(node, what)
 
+    def tell(self, node: NodeId, what: str) -> None:
+        """For the story: what is done to a node's disk, clock, users or messages."""
+        if self.story is not None:
+            self.story.struck(node, what, CHANGE)
+
     def kill(self, node: NodeId) -> None:
         """kill -9."""
         machine = self.nodes[node]
@@ -450,8 +457,9 @@ class Cluster:
         self.slowest_rate = min(self.slowest_rate, rate)
         self.nodes[node].set_rate(rate)
 
-    def ban(self, node: NodeId) -> None:
+    def ban(self, node: NodeId, disk: str = "an older copy of its disk") -> None:
         """The disk of `node` is not the one that it had: its peers must not listen to it any more."""
+        self.tell(node, f"gets {disk}")
         self.banned.add(node)
         self.allowed_stops.add(node)
         for evidence in self.epochs:
@@ -460,7 +468,7 @@ class Cluster:
     def lose_disk(self, node: NodeId) -> None:
         """The machine dies, and somebody starts it again with an empty disk, as if it were its first start."""
         self.cut_power(node)
-        self.ban(node)
+        self.ban(node, "an empty disk")
         self.disk(node).format(f"identity-{node}-{self.scheduler.now_ms}")
 
     # ---- members
@@ -487,6 +495,7 @@ class Cluster:
             for machine in self.nodes.values():
                 is_there = machine.driver is not None and machine.epoch == epoch and not machine.is_frozen
                 if is_there and machine.engine is not None and machine.engine.takes_commands:
+                    self.tell(machine.node, f"is asked to make {listed(members)} the members")
                     machine.ask(lambda driver: driver.seal(seats, OLDEST))  # whatever is new
                     break
             self.scheduler.after(200, ask)
@@ -499,6 +508,11 @@ class Cluster:
         change = UserChange(f"{self.scheduler.now_ms}-{name}", self.scheduler.now_ms, kind, name, rights)
         self.invariants.on_request(msgspec.msgpack.encode(change))
         done: list[str] = []
+        order = (
+            f"give {name} these rights: {', '.join(rights) or 'none'}"
+            if kind == "set"
+            else f"{kind.replace('-', ' ')} {name}"
+        )
 
         def ask() -> None:
             if done:
@@ -506,6 +520,7 @@ class Cluster:
             for machine in self.nodes.values():
                 engine = machine.engine
                 if machine.driver is not None and engine is not None and engine.takes_commands:
+                    self.tell(machine.node, f"is asked to {order}")
                     machine.ask(lambda driver: driver.change_users(change, done.append))
                     break
             self.scheduler.after(200, ask)

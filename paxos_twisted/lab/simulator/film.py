@@ -14,9 +14,10 @@ from paxos_twisted.core.records import Held, Record, Voted
 from paxos_twisted.core.replicated import ReplicatedState
 from paxos_twisted.lab.simulator.story import Story
 from paxos_twisted.lab.simulator.subjects.multipaxos import MultiPaxosInvariants
+from paxos_twisted.lab.simulator.telling import RETURN
 from paxos_twisted.observe.film import Call, Event, Film, Message, State, Vote, role_of
 from paxos_twisted.observe.kinds import FAMILY, HEARTBEAT, LEADS_TO
-from paxos_twisted.observe.lines import DECIDED, FAULT, Line
+from paxos_twisted.observe.lines import CHANGE, DECIDED, FAULT, READ, Line
 from paxos_twisted.observe.sentences import DAILY, UNSEEN
 from paxos_twisted.observe.story import in_words
 from paxos_twisted.types import NO_NODE, ClientId, NodeId, Slot
@@ -24,8 +25,17 @@ from paxos_twisted.types import NO_NODE, ClientId, NodeId, Slot
 if TYPE_CHECKING:
     from paxos_twisted.lab.simulator.cluster import Cluster
 
-UNTOLD: Final = (DECIDED, "link_up", "link_lost", "joined")
+UNTOLD: Final = (DECIDED, READ, "link_up", "link_lost", "joined")
 """What the pictures show anyway."""
+
+
+def kind_of(line: Line) -> str:
+    """What kind of event it is in a film."""
+    if RETURN.search(line.text):
+        return "return"
+    return (
+        "fault" if line.kind == FAULT or (line.kind == CHANGE and not line.text.startswith("is asked")) else line.kind
+    )
 
 
 class Numbered(bytes):
@@ -38,6 +48,8 @@ class Recorder:
     """Give it to a `Trace`. When the run has ended, `film` is complete."""
 
     def __init__(self, title: str, *, has_heartbeats: bool = True) -> None:
+        self.lines: list[Line] = []
+        """The whole run in sentences."""
         self._title = title
         self._has_heartbeats = has_heartbeats
         self._cluster: Cluster
@@ -60,12 +72,11 @@ class Recorder:
 
     def _tell(self, line: Line) -> None:
         """A sentence: of a message that is about to leave, or of something that has happened."""
+        self.lines.append(line)
         if line.to:
             self._said = line.text
         elif line.kind not in UNTOLD and not self._is_known(line):
-            is_return = line.text in ("starts", "thaws") or "again" in line.text or "new members" in line.text
-            kind = "fault" if line.kind == FAULT and not is_return else "return" if is_return else line.kind
-            self._film.events.append(Event(self._now, line.node, kind, f"Node {line.node} {line.text}."))
+            self._film.events.append(Event(self._now, line.node, kind_of(line), f"Node {line.node} {line.text}."))
             self.look()
 
     def _is_known(self, line: Line) -> bool:

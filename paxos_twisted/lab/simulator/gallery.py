@@ -1,4 +1,4 @@
-"""A folder of films, one for each rule whose absence does harm in a small cluster, and a page that lists all rules."""
+"""A folder of films, one for each rule, and a page that lists all rules."""
 
 import multiprocessing
 from collections.abc import Iterable, Iterator
@@ -24,8 +24,6 @@ class Picture(msgspec.Struct):
     end: str = ""
     """How its film ends; "": there is none."""
     sentences: int = 0
-    why: str = ""
-    """Why there is none, as a sentence."""
 
 
 def hang(names: Iterable[str], folder: Path, jobs: int) -> Iterator[Picture]:
@@ -42,7 +40,7 @@ def hang(names: Iterable[str], folder: Path, jobs: int) -> Iterator[Picture]:
 def _film(folder: Path, name: str) -> Picture:
     one = MUTANTS[name]
     harm = harm_of(one)
-    if isinstance(harm, str):
-        return Picture(one.engine, name, one.rule, why=harm)
+    if harm is None:
+        return Picture(one.engine, name, one.rule)
     (folder / f"{name}.html").write_text(film_of(harm, LIST), encoding="utf-8")
     return Picture(one.engine, name, one.rule, harm.end, len(harm.lines) + 1)

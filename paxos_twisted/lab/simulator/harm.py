@@ -2,35 +2,25 @@
 
 import itertools
 import re
-from bisect import bisect_right
+from bisect import bisect_left
 from collections.abc import Callable, Sequence
+from copy import copy
 from functools import partial
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from paxos_twisted.ctl.watch import Screen
-from paxos_twisted.lab.simulator.film import Recorder
-from paxos_twisted.lab.simulator.mutation import Mutant, hunt, run_without
-from paxos_twisted.lab.simulator.shortest import NODES, about, find, run_small, slot_in, tell
-from paxos_twisted.lab.simulator.swarm import Run
+from paxos_twisted.lab.simulator.film import Recorder, kind_of
+from paxos_twisted.lab.simulator.mutation import Mutant, run_with, run_without
+from paxos_twisted.lab.simulator.shortest import find, run_small
+from paxos_twisted.lab.simulator.telling import explaining, listed, slots_in
 from paxos_twisted.lab.simulator.trace import Trace
-from paxos_twisted.observe.film import Event, page_with
-from paxos_twisted.observe.lines import DECIDED, FAULT, Line
+from paxos_twisted.observe.film import Event, Film, page_with
+from paxos_twisted.observe.lines import DECIDED, Line
 from paxos_twisted.types import Slot
 
-LINES_MAX: Final = 29
-"""People do not read more. Of a longer run the end is told."""
-
-SHOWN: Final = ("AGR", "DUR", "EA", "EQ", "EV", "EX", "LIN", "ONE", "PRO", "SES", "XO")
-"""Violations that one understands by what the nodes say."""
-
-UNSEEN: Final = {
-    "LIV": "Without it the cluster stands still, and a film of that shows nothing.",
-    "STORY": "What goes wrong is inside a node, and no message tells of it.",
-    "": "Without it nodes notice that something is wrong with them, and end before a client sees harm.",
-}
-"""Why others have no film."""
+MORE_EVENTS: Final = 8000
+"""The search in large worlds goes on for so many events from the first run that fails."""
 
 PAUSE_MS: Final = 4
 """Nothing happens in a film for longer than that."""
@@ -41,7 +31,8 @@ WAY_MS: Final = 2
 
 MEANINGS: Final = {
     "AGR": "So nodes can apply different commands there, and do not agree any more.",
-    "LIN": "So a client was told something that is not true any more.",
+    "EQ": "So the nodes are no longer copies of each other.",
+    "LIN": "So a client was told something that is not true.",
     "ONE": "The others rely on its word, and may now decide two things.",
     "PRO": "The others rely on its word, and may now decide two things.",
 }
@@ -53,58 +44,62 @@ class Harm(NamedTuple):
 
     one: Mutant
     error: str
-    nodes: int
     lines: Sequence[Line]
-    again: Callable[..., object]
-    """Repeats the run."""
+    recorder: Recorder
 
     @property
     def end(self) -> str:
         """What went wrong, as a sentence."""
+        if self.one.harm:
+            return self.one.harm
         what = self.error.partition(": ")[2].partition(" [")[0].strip(" .") or self.error
         what = re.sub(r"\((\d+), (\d+)\)", r"\1.\2", what)  # an instance of EPaxos
+        what = re.sub(r"(.*): not within (\d+) ms", r"after \2 ms it is still not true that \1", what)
         return f"{what[:1].upper()}{what[1:]}."
 
 
-def shortest_harm(one: Mutant) -> Harm | None:
-    """The shortest run that was found. None: this rule needs a larger world."""
-    short = find(one)
-    if short is None:
-        return None
-    again = partial(run_small, one, short.seed, short.without, is_patient=short.is_patient)
-    return Harm(one, short.run.error, NODES, tell(one, short)[-LINES_MAX:], again)
+def harm_of(one: Mutant) -> Harm | None:
+    """The shortest run that was found: in the small world, or else in a large one. None: no run misses this rule."""
+    if short := find(one):
+        return recorded(partial(run_small, one, short.seed, short.without, is_patient=short.is_patient), one)
+    failing, events = [], 0
+    for seed in range(one.seeds_max):
+        run = run_without(one, seed)
+        if run.error and run.nodes:
+            failing.append(run)
+        events += run.events if failing else 0
+        if events > MORE_EVENTS:
+            break
+    for run in sorted(failing, key=lambda run: (not slots_in(run.error), run.nodes, run.events)):
+        if not run_with(one, run.seed).error:
+            return recorded(partial(run_without, one, run.seed), one)
+    return None
 
 
-def harm_of(one: Mutant) -> Harm | str:
-    """The shortest run that was found; of a rule that needs a certain situation or a larger cluster, the end of that.
-    Or a sentence that says why a film cannot show it."""
-    if short := shortest_harm(one):
-        return short
-    found = hunt(one)
-    error = found[1].error if found else ""
-    if found and error.startswith(SHOWN) and (harm := end_of(one, found[1])).lines:
-        return harm
-    return next(why for kind, why in UNSEEN.items() if error.startswith(kind))
-
-
-def end_of(one: Mutant, run: Run) -> Harm:
-    """The end of a long run."""
-    lines: list[Line] = []
-    run_without(one, run.seed, Trace(0, tell=lines.append))
-    told = about(Screen(range(1, run.nodes + 1)).chosen(lines), run.error)
-    return Harm(one, run.error, run.nodes, told[-LINES_MAX:], partial(run_without, one, run.seed))
+def recorded(run: Callable[..., Any], one: Mutant) -> Harm:
+    """Repeat a run that fails, and keep what explains it."""
+    recorder = Recorder("", has_heartbeats=False)
+    error = run(trace=Trace(0, film=recorder)).error
+    return Harm(one, error, explaining(recorder.lines, recorder.film(), error), recorder)
 
 
 def film_of(harm: Harm, rules: str = "") -> str:
     """A page with a film of the lines: of the messages that they tell, and of the slot that goes wrong. Quiet time is
     cut. `rules`: where the page with all rules is."""
-    recorder = Recorder("")
-    harm.again(trace=Trace(film=recorder))
-    film = recorder.film()
-    told = {(_ms(line), line.node, line.kind) for line in harm.lines}
-    kept = [n for n, one in enumerate(film.messages) if (one.sent_ms, one.src, one.kind) in told]
+    recorder = harm.recorder
+    film = copy(recorder.film())
+    if harm.error.startswith("LIN"):
+        film.end_ms = harm.lines[-1].time_ms
+    kept = [
+        n
+        for n, one in enumerate(film.messages)
+        if any(
+            (line.time_ms, line.node) == (one.sent_ms, one.src) and line.text.startswith(one.text)
+            for line in harm.lines
+        )
+    ]
     moments = sorted(
-        {_ms(line) for line in harm.lines}
+        {line.time_ms for line in harm.lines}
         | {film.end_ms}
         | {film.messages[n].sent_ms + max(film.messages[n].took_ms, 1) for n in kept}
     )
@@ -113,7 +108,7 @@ def film_of(harm: Harm, rules: str = "") -> str:
         clock.append(clock[-1] + min(now - before, PAUSE_MS))
 
     def cut(time_ms: int) -> int:
-        return clock[max(bisect_right(moments, time_ms) - 1, 0)]
+        return clock[min(bisect_left(moments, time_ms), len(clock) - 1)]
 
     places = {old: new for new, old in enumerate(kept)}
     film.messages = [
@@ -125,28 +120,31 @@ def film_of(harm: Harm, rules: str = "") -> str:
         )
         for one in (film.messages[n] for n in kept)
     ]
-    film.votes = [msgspec.structs.replace(one, time_ms=cut(one.time_ms)) for one in film.votes]
-    film.states = [msgspec.structs.replace(one, time_ms=cut(one.time_ms)) for one in film.states]
-    film.events = [Event(cut(_ms(line)), line.node, _kind(line), _sentence(line, harm.nodes)) for line in harm.lines]
+    film.votes = [
+        msgspec.structs.replace(one, time_ms=cut(one.time_ms)) for one in film.votes if one.time_ms <= film.end_ms
+    ]
+    states = {(cut(one.time_ms), one.node): one for one in film.states if one.time_ms <= film.end_ms}
+    film.states = [msgspec.structs.replace(one, time_ms=time_ms) for (time_ms, _), one in states.items()]
+    film.events = [
+        Event(cut(line.time_ms), line.node, kind_of(line), _sentence(line, len(film.nodes))) for line in harm.lines
+    ]
     last = f"{harm.end} {MEANINGS.get(harm.error.partition(':')[0], '')}".strip()
     film.events.append(Event(clock[-1] + PAUSE_MS, 0, "broken", last))
     film.start_ms, film.end_ms = 0, clock[-1] + 2 * PAUSE_MS
     film.calls, film.clients = [], 0
     more: dict[str, Any] = {"rule": harm.one.rule, "rules": rules}
-    slot = slot_in(harm.error)
+    slot = "".join(slots_in(harm.error)) if harm.error.startswith(("AGR", "ONE", "PRO")) else ""
     if slot.isdecimal() and (proposals := recorder.proposals(Slot(int(slot)))):
         more |= {"slot": int(slot), "proposals": proposals}
+        votes = [_votes(film, *proposal) for proposal in proposals if f"round {proposal[1]}" in harm.end]
+        if len(votes) == 2 and harm.error.startswith("AGR"):
+            film.events[-1].text = f"{harm.end[:-1]}: {votes[0]}, against {votes[1]}."
     return page_with(film.packed() | more)
 
 
-def _ms(line: Line) -> int:
-    return line.time_ns // 1_000_000
-
-
-def _kind(line: Line) -> str:
-    if line.kind != FAULT:
-        return "step"
-    return "return" if line.text in ("starts", "thaws") else "fault"
+def _votes(film: Film, slot: int, rnd: int, value: str) -> str:
+    voters = {one.node for one in film.votes if one.rnd == rnd and one.slot <= slot < one.slot + one.count}
+    return f'"{value}" (voted for by {listed(voters)})' if voters else f'"{value}"'
 
 
 def _sentence(line: Line, nodes: int) -> str:
@@ -154,5 +152,5 @@ def _sentence(line: Line, nodes: int) -> str:
         return f"Node {line.node} applies {line.text}."
     if not line.to:
         return f"Node {line.node} {line.text}."
-    others = "all" if len(line.to) == nodes - 1 else " and ".join(map(str, line.to))
+    others = "all" if len(line.to) == nodes - 1 else listed(line.to)
     return f"Node {line.node} to {others}: {line.text}"

@@ -4,6 +4,7 @@ import random
 import secrets
 import sys
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from string import ascii_uppercase
 from typing import Any, NoReturn
@@ -15,9 +16,9 @@ from paxos_twisted.apps.option import application_option
 from paxos_twisted.ctl.watch import Screen, wanted, wanted_options
 from paxos_twisted.lab.simulator.film import Recorder
 from paxos_twisted.lab.simulator.gallery import LIST, hang
-from paxos_twisted.lab.simulator.harm import Harm, end_of, film_of, shortest_harm
+from paxos_twisted.lab.simulator.harm import Harm, film_of, harm_of, recorded
 from paxos_twisted.lab.simulator.mutants import MUTANTS, hunt
-from paxos_twisted.lab.simulator.mutation import Mutant, applied
+from paxos_twisted.lab.simulator.mutation import Mutant, applied, run_without
 from paxos_twisted.lab.simulator.own_roles import crash_in, own_roles
 from paxos_twisted.lab.simulator.scenario import run_scenario
 from paxos_twisted.lab.simulator.scenarios import SCENARIOS
@@ -105,7 +106,7 @@ def _try_own(own: Path, mutant: Mutant) -> NoReturn:
         click.echo(crash)
     else:
         click.echo(f"With {own} something goes wrong. Looking for a short run that shows it ...", err=True)
-        _tell(shortest_harm(mutant) or end_of(mutant, run), None)
+        _tell(harm_of(mutant) or recorded(partial(run_without, mutant, run.seed), mutant), None)
     click.echo(f"A longer run: paxossim --with {own} replay {run.seed} --trace", err=True)
     sys.exit(FAILED)
 
@@ -243,15 +244,15 @@ def mutants(names: tuple[str, ...], engine: str | None, is_all: bool, film: Path
             continue
         if names:
             click.echo(f"The rule: {one.rule}\nLooking for a short run without it ...", err=True)
-            if harm := shortest_harm(one):
+            if harm := harm_of(one):
                 _tell(harm, film)
                 continue
         found = hunt(one)
         if found is None:
             missed += 1
             click.echo(f"{one.name:34} NOT CAUGHT in {one.seeds_max} seeds")
-        elif names:
-            _tell(end_of(one, found[1]), film)
+        elif film is not None:
+            raise click.ClickException("no run of a cluster was found that misses this rule")
         else:
             click.echo(f"{one.name:34} {found[0]:>4} seeds   {found[1].error[:100]}")
     if not (names or is_all):
@@ -279,7 +280,7 @@ def exercise(runs: int, seed: int | None) -> None:
     for number, name in enumerate(chosen, 1):
         click.echo(f"Looking for run {number} of {runs} ...", err=True)
         click.echo(f"\n## Run {number}\n\n```")
-        harm = shortest_harm(MUTANTS[name])
+        harm = harm_of(MUTANTS[name])
         assert harm is not None
         _tell(harm, None)
         click.echo("```")
@@ -298,7 +299,9 @@ def gallery(folder: Path, engine: str | None, jobs: int) -> None:
     """
     names = [one.name for one in _rules() if engine in (None, one.engine)]
     for picture in hang(names, folder, jobs):
-        told = f"{picture.sentences} sentences" if picture.end else picture.why
+        told = (
+            f"{picture.sentences} sentences" if picture.end else "no run of a cluster was found that misses this rule"
+        )
         click.echo(f"{picture.name:34} {told}")
     click.echo(f"{folder / LIST}: open it in a browser.")
 
@@ -310,11 +313,9 @@ def _rules() -> list[Mutant]:
 
 def _tell(harm: Harm, film: Path | None) -> None:
     """How it came to that, and as a film."""
-    Screen(range(1, harm.nodes + 1)).show(harm.lines)
+    Screen(harm.recorder.film().nodes).show(harm.lines)
     click.echo(f"\n✗ {harm.end}")
     if film is not None:
-        if not harm.lines:
-            raise click.ClickException("no node has said anything: there is nothing to film")
         film.write_text(film_of(harm), encoding="utf-8")
         click.echo(f"{film}: the same as a film. Open it in a browser.")
 

@@ -57,7 +57,7 @@ class Model:
         results = self.results
         if slot < len(results):
             if results[slot] != result:
-                raise ModelError(f"EQ: slot {slot} gave {results[slot]!r} on one replica and {result!r} on another")
+                raise ModelError(f"EQ: slot {slot} has different results on two nodes [{results[slot]!r}, {result!r}]")
             return
         assert slot == len(results)
         results.append(result)

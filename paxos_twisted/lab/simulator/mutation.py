@@ -41,6 +41,8 @@ class Mutant(msgspec.Struct, frozen=True):
     nodes: int = 0
     """0: drawn from the seed."""
     application: str = "bank"
+    harm: str = ""
+    """What comes of it, where the violation alone tells people too little."""
 
     @property
     def world(self) -> World:
@@ -62,11 +64,12 @@ def mutant(
     engine: str = "multipaxos",
     nodes: int = 0,
     application: str = "bank",
+    harm: str = "",
 ) -> Callable[[Patch], Patch]:
     """Register a patch."""
 
     def register(patch: Patch) -> Patch:
-        MUTANTS[name] = Mutant(name, rule, patch, seeds_max, stress, scenario, engine, nodes, application)
+        MUTANTS[name] = Mutant(name, rule, patch, seeds_max, stress, scenario, engine, nodes, application, harm)
         return patch
 
     return register
@@ -172,6 +175,11 @@ def hunt(one: Mutant, first_seed: int = 0, seeds_max: int | None = None) -> tupl
 def run_without(one: Mutant, seed: int, trace: Trace | None = None) -> Run:
     """Run a seed with one rule switched off."""
     with applied(one):
-        if one.scenario:
-            return run_scenario(SCENARIOS[one.scenario], seed, trace)
-        return run_seed(seed, trace, plan_for(one, seed))
+        return run_with(one, seed, trace)
+
+
+def run_with(one: Mutant, seed: int, trace: Trace | None = None) -> Run:
+    """The same run with all rules."""
+    if one.scenario:
+        return run_scenario(SCENARIOS[one.scenario], seed, trace)
+    return run_seed(seed, trace, plan_for(one, seed))

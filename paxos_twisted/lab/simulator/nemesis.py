@@ -363,6 +363,7 @@ class Nemesis:
         self._rotten = node
         self.cluster.allowed_stops.add(node)  # where a proof has rotted, too, it must refuse to start
         self.cluster.disk(node).rot(self._rng)
+        self.cluster.tell(node, "has a record on its disk damaged")
         self.cluster.kill(node)
         self._later(lambda: self.cluster.restart(node))
 
@@ -392,7 +393,7 @@ class Nemesis:
     def _foreign_disk(self) -> None:
         def replace(node: NodeId) -> None:
             self.cluster.cut_power(node)
-            self.cluster.ban(node)
+            self.cluster.ban(node, "a disk of another cluster")
             self.cluster.disk(node).replace_by_foreign()
             self._later(lambda: self.cluster.restart(node))
 

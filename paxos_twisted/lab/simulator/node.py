@@ -560,6 +560,8 @@ class SimNode:
         assert self.state is not None
         model, slot = self._cluster.model, self.state.applied
         asked = self.state.application.stamp(read.op, self._date())  # as `ReplicatedState.read` has done in this moment
+        if self._cluster.film is not None and self._cluster.story is not None:
+            self._cluster.story.read(self.node, slot, f"{read.client}/{read.seq} ", f"a read at {came_ms} ms")
         self.invariants.on_read(self.node, slot, asked, read.client, result)
         if age_ms > 0:
             model.old_reads.append((came_ms, age_ms, slot))

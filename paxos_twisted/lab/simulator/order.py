@@ -65,8 +65,8 @@ def check_order(history: History[Any, Any], model: Model, slowest_rate: float = 
             steps.append((operation.end, answered))
     _check_old_reads(steps, model, slowest_rate)
     for operation in history.operations:
-        if operation.outcome == "fail" and (operation.client, operation.seq) in model.first:
-            raise Violation(f"LIN: request {operation.client}/{operation.seq} was refused and yet took effect")
+        if operation.outcome == "fail" and (key := (operation.client, operation.seq)) in model.first:
+            raise Violation(f"LIN: a request was refused and yet took effect, in slot {model.first[key][0]} [{key}]")
 
 
 def _check_old_reads(steps: list[tuple[int, Slot]], model: Model, slowest_rate: float) -> None:

@@ -103,7 +103,9 @@ class Stage:
         """Run until `requests` more requests are answered; the time that took."""
         goal = cluster.answered() + requests
         return cluster.run_until(
-            lambda: cluster.answered() >= goal, bound_ms or cluster.liveness_ms(), f"{requests} more requests answered"
+            lambda: cluster.answered() >= goal,
+            bound_ms or cluster.liveness_ms(),
+            f"{requests} more requests are answered",
         )
 
 

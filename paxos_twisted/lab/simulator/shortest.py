@@ -9,9 +9,8 @@ message follows from its name: who says what to whom, and how often it was said 
 """
 
 import random
-import re
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -25,15 +24,14 @@ from paxos_twisted.lab.simulator.small import SMALL, small
 from paxos_twisted.lab.simulator.subjects import SUBJECTS
 from paxos_twisted.lab.simulator.trace import Trace
 from paxos_twisted.limits import Limits
-from paxos_twisted.observe.lines import FAULT, Line
 from paxos_twisted.observe.sentences import DAILY
 from paxos_twisted.types import NodeId
 
-RUNS_MAX: Final = 300
+RUNS_MAX: Final = 40
 """Runs that the search may take."""
 
 MORE_RUNS: Final = 4
-"""After the first run that fails. All that fail are shortened, and the shortest result is taken."""
+"""After the first run that fails. The shortest that fails is shortened."""
 
 END_MS: Final = 900
 """Virtual time of a run."""
@@ -90,27 +88,23 @@ class Shortest(NamedTuple):
     is_patient: bool = True
     """See `Invariants`."""
 
-    def again(self, one: Mutant, *about: Any) -> Small:
-        """Repeat it."""
-        return run_small(one, self.seed, self.without, *about, is_patient=self.is_patient)
-
 
 def find(one: Mutant) -> Shortest | None:
     """A short run in which the rule is missed, about as short as it gets: one in which clients see harm, or else one in
     which a node breaks its word. None: this rule needs a larger world."""
     if one.scenario or one.stress in ABSENT:
         return None
-    for is_patient in (True, False):
-        failing: list[Shortest] = []
-        for seed in range(RUNS_MAX):
-            if failing and seed > failing[0].seed + MORE_RUNS:
-                break
-            run = run_small(one, seed, is_patient=is_patient)
-            if run.error:
-                failing.append(Shortest(seed, frozenset(), run, is_patient))
-        if failing:
-            return min((_shortened(one, found) for found in failing), key=lambda found: len(found.run.items))
-    return None
+    broken: list[Shortest] = []
+    harmful: list[Shortest] = []
+    for seed in range(RUNS_MAX):
+        if harmful and seed > harmful[0].seed + MORE_RUNS:
+            break
+        if (run := run_small(one, seed, is_patient=False)).error:
+            broken.append(Shortest(seed, frozenset(), run, is_patient=False))
+            if (run := run_small(one, seed)).error:
+                harmful.append(Shortest(seed, frozenset(), run))
+    failing = harmful or [found for found in broken if found.seed <= broken[0].seed + MORE_RUNS]
+    return _shortened(one, min(failing, key=lambda found: len(found.run.items))) if failing else None
 
 
 def _shortened(one: Mutant, best: Shortest) -> Shortest:
@@ -130,57 +124,19 @@ def _shortened(one: Mutant, best: Shortest) -> Shortest:
         size = max(size // 2, 1)
 
 
-def tell(one: Mutant, found: Shortest) -> list[Line]:
-    """What is done to the nodes in this run, and what they say of the slot that goes wrong."""
-    lines: list[Line] = []
-    unheard: dict[int, list[NodeId]] = {}  # index of a line -> who never hears it
-    trace = Trace(0, tell=lines.append)
-    found.again(one, trace, lambda dst: unheard.setdefault(len(lines) - 1, []).append(dst))
-    for index, lost in unheard.items():
-        line = lines[index]
-        nodes = [node for node in lost if node in line.to]  # else it was something that is not told
-        if not nodes:
-            continue
-        who = "Nobody hears" if len(nodes) == len(line.to) else f"Node {nodes[0]} never hears"
-        lines[index] = msgspec.structs.replace(line, text=f"{line.text} {who} this.")
-    return about(lines, found.run.error)
-
-
-def about(lines: Iterable[Line], error: str) -> list[Line]:
-    """What is done to the nodes, and what they say of the slot that goes wrong, or else of the round."""
-    slot, rounds = slot_in(error), re.findall(r"round (\d+)|from (\d+) to (\d+)", error)
-    numbers = re.compile(rf"\b({'|'.join(number for found in rounds for number in found if number)})\b")
-
-    def is_told(line: Line) -> bool:
-        return line.is_about(slot) if slot else not rounds or numbers.search(line.text) is not None
-
-    told = [line for line in lines if line.kind == FAULT or is_told(line)]
-    while told and told[0].kind == FAULT:  # the nodes start
-        del told[0]
-    return told
-
-
-def slot_in(error: str) -> str:
-    """The slot or instance that an error is about; "" if it names none."""
-    place = re.search(r"slot (\d+)|instance \((\d+, \d+)\)", error)
-    return (place[1] or place[2].replace(", ", ".")) if place else ""
-
-
 def run_small(
     one: Mutant,
     seed: int,
     without: frozenset[Item] = frozenset(),
     trace: Trace | None = None,
-    on_lost: Callable[[NodeId], object] = lambda dst: None,
     end_ms: int = END_MS,
     *,
     is_patient: bool = True,
 ) -> Small:
-    """Run the small world once, without a rule and without some of what would happen. `on_lost` is told who does not
-    get the message that was sent last."""
+    """Run the small world once, without a rule and without some of what would happen."""
     more = MORE.get(one.stress, More())
     with applied(one):
-        world = _SmallWorld(one, seed, without, trace, on_lost, more)
+        world = _SmallWorld(one, seed, without, trace, more)
         world.cluster.invariants.is_patient = is_patient
         return world.run(end_ms)
 
@@ -194,10 +150,9 @@ class _SmallWorld:
         seed: int,
         without: frozenset[Item],
         trace: Trace | None,
-        on_lost: Callable[[NodeId], object],
         more: More,
     ) -> None:
-        self._seed, self._without, self._on_lost = seed, without, on_lost
+        self._seed, self._without = seed, without
         self._names: Counter[Item] = Counter()
         self._proposals: dict[tuple[NodeId, int], int] = {}
         """(node, slot) -> how many other proposals it had made before."""
@@ -230,7 +185,8 @@ class _SmallWorld:
         try:
             cluster.start()
             cluster.add_clients(self._clients, self._habits)
-            cluster.run(end_ms)
+            while cluster.scheduler.now_ms < end_ms and not all(client.is_done for client in cluster.clients):
+                cluster.run(min(LATER_MS, end_ms - cluster.scheduler.now_ms))
         except Violation as violation:
             error = str(violation)
         except Exception:  # a node ends itself: no client sees harm in that
@@ -251,7 +207,6 @@ class _SmallWorld:
         if item in self._without or (
             kind in self.cluster.subject.proposals and dst in self._unheard(src, message.slot)
         ):
-            self._on_lost(dst)
             return None
         self._items.append(item)
         power, chance = ("power", *item), self._draw(*item)

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 from paxos_twisted.core.events import Event
 from paxos_twisted.core.replicated import ReplicatedState
 from paxos_twisted.observe.happenings import Happening, happening_of
-from paxos_twisted.observe.lines import FAULT, Line
+from paxos_twisted.observe.lines import FAULT, READ, Line
 from paxos_twisted.observe.story import Narrator
 from paxos_twisted.types import NodeId, Slot
 
@@ -48,6 +48,10 @@ class Story:
         """The stream to a peer has changed."""
         self._narrators[node].happened(Happening(0, f"link_{state}", peer))
 
-    def struck(self, node: NodeId, what: str) -> None:
+    def struck(self, node: NodeId, what: str, kind: str = FAULT) -> None:
         """Something is done to a node."""
-        self._tell(Line(self._now_ns(), node, FAULT, what))
+        self._tell(Line(self._now_ns(), node, kind, what))
+
+    def read(self, node: NodeId, slot: Slot, *names: str) -> None:
+        """A read is answered. `names`: what a violation would call it."""
+        self._tell(Line(self._now_ns(), node, READ, f"answers a read with its state after slot {slot}", clients=names))

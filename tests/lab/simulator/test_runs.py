@@ -140,14 +140,19 @@ def test_why_a_rule_is_needed(tmp_path: Path) -> None:
     assert '"rule":"Phase 1 needs a majority."' in film.read_text()
 
 
-def test_a_gallery_has_films_and_a_list_of_all_rules(tmp_path: Path) -> None:
-    shown, without = hang(["copy-takes-part-at-once", "no-noops"], tmp_path, 1)
-    assert shown.end.endswith("proposes another value.")
-    assert shown.sentences <= 30
-    assert not without.end
-    assert "stands still" in without.why
-    assert shown.end in (tmp_path / f"{shown.name}.html").read_text()
-    assert all(one.rule in (tmp_path / "index.html").read_text() for one in (shown, without))
+def test_the_films_of_a_gallery_tell_the_cause(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos_twisted.lab.simulator.harm.MORE_EVENTS", 0)
+    causes = {
+        "copy-takes-part-at-once": "gets an older copy of its disk.",
+        "read-below-phase-1": "answers a read with its state after slot",
+        "learner-mixes-rounds": "ms later.",
+    }
+    for shown in list(hang(causes, tmp_path, 1)):
+        film = (tmp_path / f"{shown.name}.html").read_text()
+        assert 3 < shown.sentences <= 30
+        assert causes[shown.name] in film
+        assert shown.end[:-1] in film
+        assert shown.rule in (tmp_path / "index.html").read_text()
 
 
 def test_any_run_can_be_filmed(tmp_path: Path) -> None:

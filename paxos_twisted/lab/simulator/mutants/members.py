@@ -34,6 +34,7 @@ def _behind_a_seal(put: Any) -> None:
     "Nodes of different epochs refuse each other.",
     60,
     scenario="members-change-multipaxos",
+    harm="Nodes that are still in the old epoch take a healthy node for one with an old disk, and shut it out.",
 )
 def _epochs_mixed(put: Any) -> None:
     put(SimNode, "welcomes", lambda self, peer: self.driver is not None and peer.node in self.driver.addresses)

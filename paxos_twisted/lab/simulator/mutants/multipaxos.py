@@ -229,7 +229,13 @@ def _phase1_binds_nothing(put: Any) -> None:
     put(Proposer, "_bind", lambda self: [])
 
 
-@mutant("no-noops", "Holes below the highest bound slot are filled with no-ops.", 5, scenario="pipelined-hole")
+@mutant(
+    "no-noops",
+    "Holes below the highest bound slot are filled with no-ops.",
+    5,
+    scenario="pipelined-hole",
+    harm="Nobody proposes anything for the hole. No slot behind it can be applied, and clients wait for ever.",
+)
 def _no_noops(put: Any) -> None:
     bind = Proposer._bind
     put(Proposer, "_bind", lambda self: [a for a in bind(self) if a.values != NOOP * a.count])
@@ -252,6 +258,7 @@ def _new_commands_too_low(put: Any) -> None:
     "bound-bytes-forgotten",
     "What phase 1 has bound fills the window, so that all open votes fit one promise.",
     stress="frames",
+    harm="The open votes no longer fit one promise. No phase 1 can end, and clients wait for ever.",
 )
 def _bound_bytes_forgotten(put: Any) -> None:
     take = Proposer._take_commands
@@ -328,7 +335,11 @@ def _catch_up_tells_votes(put: Any) -> None:
     put(MultiPaxos, "on_catch_up_request", mutated)
 
 
-@mutant("apply-over-holes", "Slots are applied in order, without holes.")
+@mutant(
+    "apply-over-holes",
+    "Slots are applied in order, without holes.",
+    harm="A node is about to apply a slot before the one in front of it. It notices that, and stops.",
+)
 def _apply_over_holes(put: Any) -> None:
     def mutated(self: MultiPaxos, decisions: Any) -> None:
         for decision in decisions:
@@ -382,7 +393,13 @@ def _series_forgotten(put: Any) -> None:
     put(Sessions, "find", mutated)
 
 
-@mutant("series-in-halves", "A series is applied as a whole.", 40, "series")
+@mutant(
+    "series-in-halves",
+    "A series is applied as a whole.",
+    40,
+    "series",
+    harm="A node applies only half of a series. The client gets fewer results than it has sent operations.",
+)
 def _series_in_halves(put: Any) -> None:
     apply_series = ReplicatedState._apply_series
 
@@ -430,17 +447,35 @@ def _proposed_called_refused(put: Any) -> None:
     put(Driver, "_hand_back", mutated)
 
 
-@mutant("own-date", "A date goes into the log only as most nodes believe it.", 20, scenario="wrong-year")
+@mutant(
+    "own-date",
+    "A date goes into the log only as most nodes believe it.",
+    20,
+    scenario="wrong-year",
+    harm="The leader stamps a command with the wrong year. An auction would close at once, or never.",
+)
 def _own_date(put: Any) -> None:
     put(AgreedTime, "hear", lambda self, node, own_ms: None)
 
 
-@mutant("date-that-jumps", "A clock on the wall that was set is not believed at once.", 20, scenario="wrong-year")
+@mutant(
+    "date-that-jumps",
+    "A clock on the wall that was set is not believed at once.",
+    20,
+    scenario="wrong-year",
+    harm="The leader stamps a command with the wrong year. An auction would close at once, or never.",
+)
 def _date_that_jumps(put: Any) -> None:
     put(AgreedTime, "own_ms", property(lambda self: self._wall_ms()))
 
 
-@mutant("half-an-operation", "What an operation that failed has written is undone.", 20, application="kv")
+@mutant(
+    "half-an-operation",
+    "What an operation that failed has written is undone.",
+    20,
+    application="kv",
+    harm="An operation has failed, but what it wrote until then is still there, and a client sees it.",
+)
 def _half_an_operation(put: Any) -> None:
     put(replicated, "undo", list.clear)
 
@@ -464,6 +499,7 @@ def _quota_at_any_time(put: Any) -> None:
     "While somebody fetches a snapshot or the log behind it, both stay as they are.",
     3,
     scenario="multipaxos-arrives",
+    harm="Each snapshot is replaced before the slow node has all of it. That node never catches up.",
 )
 def _newer_snapshot_while_fetched(put: Any) -> None:
     put(Laggards, "need_log", lambda self, log_bytes: False)
@@ -474,6 +510,7 @@ def _newer_snapshot_while_fetched(put: Any) -> None:
     "A node is ready only when a majority has said how far it is.",
     10,
     scenario="multipaxos-arrives",
+    harm="A node calls itself ready, although it lacks much that was decided long ago.",
 )
 def _ready_without_majority(put: Any) -> None:
     look = Readiness.look
@@ -489,6 +526,7 @@ def _ready_without_majority(put: Any) -> None:
     "A node that lags votes for nothing new once it keeps much that it cannot apply.",
     10,
     scenario="multipaxos-arrives",
+    harm="The node that lags keeps more and more votes that it cannot apply. Its memory has no bound.",
 )
 def _laggard_keeps_all(put: Any) -> None:
     on_accept = MultiPaxos._on_accept

@@ -15,6 +15,7 @@ from paxos_twisted.replica.participation import Participation, Peer
     "A node that comes back with another or an older data directory is refused.",
     60,
     "forgetful disks",
+    harm="The node with another disk is never told that it may not take part. It waits for ever.",
 )
 def _another_disk_welcome(put: Any) -> None:
     def mutated(self: Participation, peer: Peer, told: Introduction) -> None:
@@ -98,6 +99,7 @@ def _refusal_not_written_down(put: Any) -> None:
     "only-records-are-counted",
     "A peer must remember its starts, and not only have as many records as before.",
     scenario="young-copy",
+    harm="Nobody refuses the older copy. It takes part, although it has forgotten its last votes.",
 )
 def _only_records_are_counted(put: Any) -> None:
     def mutated(seen: PeerSeen | None, peer: Introduction) -> str:

@@ -2,6 +2,7 @@
 
 from paxos_twisted.lab.simulator.applications import Habits
 from paxos_twisted.lab.simulator.scenario import Stage, scenario
+from paxos_twisted.types import NodeId
 
 YEAR_MS = 365 * 24 * 3600 * 1000
 
@@ -14,17 +15,21 @@ def wrong_year(stage: Stage) -> None:
     cluster = stage.make(3)
     cluster.add_clients(4, BIDDERS)
     stage.progress(cluster, 25)
+
+    def set_clocks(skew_ms: int, *nodes: NodeId) -> None:
+        for node in nodes:
+            cluster.nodes[node].wall_skew_ms = skew_ms
+            cluster.tell(node, f"has its clock set {'to another year' if skew_ms else 'right again'}")
+
     for _ in range(2):
         wrong_ms = stage.rng.choice((-50 * YEAR_MS, -YEAR_MS, YEAR_MS))
-        for node in cluster.nodes.values():
-            node.wall_skew_ms = wrong_ms
+        set_clocks(wrong_ms, *cluster.ids)
         stage.progress(cluster, 25)
-        for node in cluster.nodes.values():
-            node.wall_skew_ms = 0
+        set_clocks(0, *cluster.ids)
         stage.progress(cluster, 25)
         wrong = cluster.need_leader()
         cluster.kill(wrong)
-        cluster.nodes[wrong].wall_skew_ms = wrong_ms
+        set_clocks(wrong_ms, wrong)
         stage.progress(cluster, 25)
         cluster.restart(wrong)
         stage.progress(cluster, 25)
@@ -33,6 +38,6 @@ def wrong_year(stage: Stage) -> None:
         for other in cluster.ids:
             cluster.restart(other)
         stage.progress(cluster, 25)
-        cluster.nodes[wrong].wall_skew_ms = 0
+        set_clocks(0, wrong)
         cluster.run(2000)  # every node has looked at its clock, and told the others
     cluster.finish()

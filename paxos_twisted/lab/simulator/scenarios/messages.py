@@ -2,8 +2,7 @@
 
 from typing import Any
 
-from paxos_twisted.core.multipaxos.learner import Learner
-from paxos_twisted.core.multipaxos.messages import Accept, Learn
+from paxos_twisted.core.multipaxos.messages import Accept, AskFollow, Learn
 from paxos_twisted.lab.simulator.applications import Habits
 from paxos_twisted.lab.simulator.scenario import LOAD, PIPELINED, Stage, scenario
 from paxos_twisted.lab.simulator.subjects.multipaxos import engine_of, evidence
@@ -82,20 +81,28 @@ def late_old_accept(stage: Stage) -> None:
 
 @scenario(21, "mixed-round-learns", "not decided")
 def mixed_round_learns(stage: Stage) -> None:
-    """One vote each of three rounds for the same value, played on the learner itself."""
-    learner = Learner(NodeId(1), 5)
-    rounds = [2002, 3003, 4004]
-    if stage.rng.random() < 0.5:
-        rounds.reverse()
-    for rnd in rounds:
-        node = NodeId(rnd % 1000)
-        stage.check(learner.handle_accept(Accept(node, 0, rnd, b"\x01")) is None, "an Accept decides nothing")
-        stage.check(learner.handle_learn(Learn(node, 0, rnd)) is None, "votes of different rounds do not add up")
-        stage.check(learner.handle_learn(Learn(node, 0, rnd)) is None, "nor does a vote that comes twice")
-    top = max(rounds)
-    for sender in (1, 2, 3, 5):
-        decided = learner.handle_learn(Learn(NodeId(sender), 0, top))
-        stage.check((decided is not None) == (sender == 2), "three votes of one round decide, once")
+    """Of five nodes only one other hears the leader, and its vote is late. It comes when the leader leads again, in a
+    higher round, and has the vote of a third node: three votes, but no three in one round."""
+    cluster = stage.make(5)
+    leader = cluster.need_leader()
+    first, (slow, third) = engine_of(cluster, leader).round, stage.rng.sample(cluster.followers(), 2)
+
+    def fate(src: NodeId, dst: NodeId, message: Any) -> int | None:
+        if isinstance(message, Accept):
+            return 0 if dst == (slow if message.rnd == first else third) else None
+        if isinstance(message, Learn) and src == slow:
+            return stage.rng.randrange(400, 700)
+        return None if isinstance(message, AskFollow) and src != leader else 0
+
+    cluster.network.filter = fate
+    cluster.add_clients(1, Habits(requests=1, reads=False))
+    cluster.run_until(lambda: evidence(cluster).voters.get((0, first), 0).bit_count() == 2, 2000, "two have voted")
+    cluster.run(5)
+    cluster.kill(leader)
+    cluster.restart(leader)
+    cluster.run(800)
+    stage.check(cluster.answered() == 0, "nothing is decided")
+    cluster.finish()
 
 
 @scenario(22, "decided-again", "ADU, XO")

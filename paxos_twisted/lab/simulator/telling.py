@@ -1,0 +1,132 @@
+"""Of all lines of a run that went wrong, the few that explain it."""
+
+import re
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import groupby
+from typing import Final
+
+from msgspec.structs import replace
+
+from paxos_twisted.observe.film import Film, Message
+from paxos_twisted.observe.lines import CHANGE, DECIDED, FAULT, READ, Line
+
+LINES_MAX: Final = 29
+"""People do not read more."""
+
+LAST: Final = 4
+"""Lines at the end that are told if an error names neither slot nor round."""
+
+LATE_MS: Final = 50
+"""A message that takes longer is called late."""
+
+LOST_MS: Final = 2
+"""A message that was sent so shortly before the end may still be on its way."""
+
+TURNS: Final = ("refused", "forgotten", "SnapshotOffer")
+"""Kinds of lines that matter whatever slot goes wrong."""
+
+RETURN: Final = re.compile(r"^starts$|^thaws$|\bagain\b|new members")
+LINK: Final = re.compile(r"can (no longer )?reach node (\d+)")
+
+
+def slots_in(error: str) -> list[str]:
+    """The slots or instances that an error is about."""
+    places = re.findall(r"slot (\d+)|instance \((\d+, \d+)\)", error.partition(" [")[0])
+    return [slot or instance.replace(", ", ".") for slot, instance in places]
+
+
+def listed(nodes: Iterable[int]) -> str:
+    """As in "nodes 1, 2 and 3"."""
+    *first, last = map(str, sorted(nodes))
+    return f"nodes {', '.join(first)} and {last}" if first else f"node {last}"
+
+
+def explaining(lines: Sequence[Line], film: Film, error: str) -> list[Line]:
+    """What is done to the nodes, who leads, and what they say of the slots that go wrong, or else of the rounds."""
+    slots = slots_in(error)
+    rounds = {
+        one for found in re.findall(r"round (\d+)|from (\d+) to (-?\d+)", error.partition(" [")[0]) for one in found
+    }
+
+    def is_topic(line: Line) -> bool:
+        if line.kind == READ:
+            return any(name in error for name in line.clients)
+        if slots:
+            return any(map(line.is_about, slots))
+        if rounds:
+            return not rounds.isdisjoint(re.findall(r"round (\d+)", line.text))
+        return line.is_open or (not error.startswith("LIV") and line in lines[-LAST:])
+
+    def is_frame(line: Line) -> bool:
+        return line.kind in (FAULT, CHANGE, *TURNS) or line.text.startswith("leads")
+
+    if error.startswith("LIN"):  # it is found when the run has long gone on
+        ends = [at for kind in (READ, DECIDED) for at, line in enumerate(lines) if line.kind == kind and is_topic(line)]
+        lines = lines[: ends[0] + 1] if ends else lines
+    chosen = _with_fates((line for line in lines if is_topic(line) or is_frame(line)), film)
+    told = list(_once(_with_whole_cuts(chosen), is_about_rounds=bool(rounds) and not slots))
+    begin = next((at for at, line in enumerate(told) if slots and is_topic(line) and not line.is_open), 0)
+
+    def weight(at: int) -> tuple[int, int]:
+        line = told[at]
+        if is_topic(line) and not line.is_open:
+            return 3, at
+        return (2 if line.kind == CHANGE or (at >= begin and is_frame(line)) else int(at >= begin)), at
+
+    told = [told[at] for at in sorted(sorted(range(len(told)), key=weight)[-LINES_MAX:])]
+    while told and told[0].kind == FAULT and RETURN.search(told[0].text):
+        del told[0]
+    return told
+
+
+def _with_fates(lines: Iterable[Line], film: Film) -> Iterator[Line]:
+    """Messages that do not arrive, or late, say so."""
+    sent: dict[tuple[int, int, str], list[Message]] = defaultdict(list)
+    for message in film.messages:
+        sent[message.sent_ms, message.src, message.text].append(message)
+    for line in lines:
+        copies = [one for one in sent[line.time_ms, line.node, line.text] if one.dst in line.to]
+        lost = {one.dst for one in copies if one.is_lost and one.sent_ms + LOST_MS <= film.end_ms}
+        fate = ""
+        if lost:
+            fate = " Nobody hears this." if len(lost) == len(line.to) else f" This does not reach {listed(lost)}."
+        elif (took_ms := min((one.took_ms for one in copies), default=0)) > LATE_MS:
+            fate = f" This arrives {took_ms} ms later."
+        yield replace(line, text=line.text + fate)
+
+
+def _with_whole_cuts(lines: Iterable[Line]) -> Iterator[Line]:
+    """One sentence for the links of a node that are cut, or mended, in one moment."""
+    for (_, how), group in groupby(lines, lambda line: (line.time_ns, (link := LINK.match(line.text)) and link[0][:6])):
+        if not how:
+            yield from group
+            continue
+        links = {(line.node, int(LINK.findall(line.text)[0][1])): line for line in group}
+        while links:
+            sources = [src for src, _ in links]
+            node = max(sources, key=sources.count)
+            peers = [dst for src, dst in links if src == node]
+            line, is_mutual = links[node, peers[0]], all((peer, node) in links for peer in peers)
+            links = {
+                link: one
+                for link, one in links.items()
+                if link[0] != node and not (is_mutual and link[1] == node and link[0] in peers)
+            }
+            text = re.sub(r"node \d+", listed(peers), line.text)
+            yield replace(line, text=text.replace("can no longer reach", "is cut off from") if is_mutual else text)
+
+
+def _once(lines: Iterable[Line], *, is_about_rounds: bool) -> Iterator[Line]:
+    """Without what a node repeats. Where only rounds matter, the first slot of a round stands for all."""
+    said: dict[int, set[object]] = defaultdict(set)
+    for line in lines:
+        gist: object = line.to, line.text
+        if is_about_rounds and line.kind in ("Accept", "Learn"):
+            gist = line.kind, *re.findall(r"round \d+", line.text)
+        who = 0 if line.kind == "refused" else line.node
+        if line.text == "starts":
+            said[who].clear()
+        if line.kind in (FAULT, CHANGE) or gist not in said[who]:
+            said[who].add(gist)
+            yield line
