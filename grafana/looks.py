@@ -96,7 +96,7 @@ def number(
     """One value, large, on the colour that says how good it is. `idle`: what stands there without one, on no colour."""
     plain = len(steps) == 1 and not names
     look = _dress(stat.Panel(), title, description, (query,), unit, steps, names)
-    look.color_mode(common.BigValueColorMode.NONE if plain else common.BigValueColorMode.BACKGROUND)
+    look.color_mode(common.BigValueColorMode.NONE if plain else common.BigValueColorMode.BACKGROUND_SOLID)
     look.graph_mode(common.BigValueGraphMode.NONE).justify_mode(common.BigValueJustifyMode.CENTER)
     look.text_mode(common.BigValueTextMode.VALUE).orientation(common.VizOrientation.AUTO)
     look.reduce_options(build_common.ReduceDataOptions().calcs(["lastNotNull"])).no_value(idle)
@@ -226,13 +226,15 @@ def alerts(title: str, description: str, query: Query) -> Panel:
     )
     look.override_by_name("node", [model.DynamicConfigValue("noValue", "–")])  # of alerts about the whole cluster
     look.override_by_name("since", [model.DynamicConfigValue("unit", "dateTimeFromNow")])
+    for column, width in (("severity", 80), ("node", 55), ("since", 130)):  # the rest is for the name
+        look.override_by_name(column, [model.DynamicConfigValue("custom.width", width)])
     colours = {"critical": BAD, "warning": WARN, "info": "blue"}
     values = {name: model.ValueMappingResult(color=colour, text=name) for name, colour in colours.items()}
     look.override_by_name(
         "severity",
         [
             model.DynamicConfigValue("mappings", [model.ValueMap(options=values)]),
-            model.DynamicConfigValue("custom.cellOptions", {"type": "color-background"}),
+            model.DynamicConfigValue("custom.cellOptions", {"type": "color-background", "mode": "basic"}),
         ],
     )
     return look.build()
@@ -310,7 +312,7 @@ def _colour_cells(look: table.Panel, column: str, names: Names) -> None:
         column,
         [
             model.DynamicConfigValue("mappings", mapping(names)),
-            model.DynamicConfigValue("custom.cellOptions", {"type": "color-background"}),
+            model.DynamicConfigValue("custom.cellOptions", {"type": "color-background", "mode": "basic"}),
         ],
     )
 

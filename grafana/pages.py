@@ -20,7 +20,7 @@ OVERVIEW: Final = Page(
             shelf(3, (6, p.HEALTH), (6, p.HEALTH_SINCE), (6, p.LEADER), (6, p.LEADER_SINCE)),
             shelf(3, (6, p.ANSWERS_NOW), (6, p.LATENCY_NOW), (6, p.NODES_MISSING), (6, p.ALERTS)),
             shelf(3, (24, p.HEALTH_OVER_TIME)),
-            shelf(6, (14, p.FOLLOWED), (10, p.ALERTS_FIRING)),
+            shelf(6, (12, p.FOLLOWED), (12, p.ALERTS_FIRING)),
         ),
         section("What clients get", shelf(8, (12, p.REPLIES), (12, p.LATENCY))),
         section("The nodes", shelf(6, (24, p.NODES)), shelf(8, (12, p.APPLIED), (12, p.BEHIND))),
@@ -39,7 +39,7 @@ FAILOVER: Final = Page(
         section(
             "The last failover",
             shelf(4, (6, p.LEADER), (6, p.TAKEN_OVER), (6, p.TOOK), (6, p.CHANGES_NOW)),
-            shelf(8, (12, p.PHASES), (12, p.EVENTS)),
+            shelf(8, (8, p.PHASES), (16, p.EVENTS)),
         ),
         section("Who led, and who was there", shelf(6, (12, p.FOLLOWED), (12, p.LINKS))),
         section("What clients noticed", shelf(8, (8, p.BENCH_WAITING), (8, p.BY_NODE), (8, p.UNSERVED))),

@@ -183,7 +183,6 @@ BY_NODE = lines(
     "Requests per second that reached each node; all belong at the leader, and move when it changes.",
     q.REQUESTS_BY_NODE,
     unit="reqps",
-    stacked=True,
 )
 REDIRECTS = lines(
     "Sent to the leader",
@@ -269,7 +268,7 @@ PHASES = parts(
     steps=GAP,
 )
 CHANGES_NOW = number(
-    "In ten minutes",
+    "Changes in 10 min",
     "Changes of leader as the node saw them that saw most; a rolling restart causes at most one a node.",
     q.CHANGES_NOW,
     steps=up_to(3 + LEADER_CHANGES_SPARE + 1, WARN),

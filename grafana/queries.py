@@ -57,10 +57,9 @@ def rows(expr: str, empty_when: str = "") -> Query:
     return Query(compact(expr), "{{node}}", now=True, empty_when=empty_when, rows=True)
 
 
-def worst(selector: str, legend: str, by: str = "") -> Query:
+def worst(selector: str, legend: str, by: str = "cluster") -> Query:
     """What is "up" or "well" as a lane. In a long view a second without service must not vanish between two points."""
-    group = f"min by ({by}) " if by else ""
-    return Query(f"{group}(min_over_time({selector}[$__interval]) or {selector})", legend)
+    return Query(f"min by ({by}) (min_over_time({selector}[$__interval]) or {selector})", legend)
 
 
 def rate(counter: str, by: str, legend: str, *, where: str = "", above_0: bool = False) -> Query:
