@@ -108,7 +108,8 @@ function Headline() {
   const silent = f.file.nodes.filter((node) => f.state(node, now).role === "frozen");
   const waits = Array.from({ length: f.file.clients }, (_, client) => f.waits(client, now)).filter((ms) => ms > f.patience);
   if (f.file.rule) return <header><h1><span>Why this rule is needed. </span>{f.file.rule}</h1><p class="clock">{f.file.events.filter((event) => event.t <= now).length}<small>&nbsp;of {f.file.events.length}</small></p></header>;
-  if (f.file.claim) return <header><h1>{f.file.claim}</h1><p class="clock">{Math.round(now - f.file.start)}<small> ms</small></p></header>;
+  const isBroken = f.file.events.some((event) => event.kind === "broken" && event.t <= now);
+  if (f.file.claim || isBroken) return <header><h1>{f.file.claim || <b class="fault">The cluster has broken its word.</b>}</h1><p class="clock">{Math.round(now - f.file.start)}<small> ms</small></p></header>;
   return (
     <header>
       <h1>{f.file.leaderless && lead ? serving(f, now) : lead ? <>Node <b class={`n${lead}`}>{lead}</b> leads.</> : <b class="fault">Nobody leads.</b>}{" "}

@@ -16,13 +16,13 @@ let give: (order: string, node: number) => void;
 
 /** Show the cluster. Returns what ends that. */
 export function openCluster(): () => void {
-  const waiting = new Map<number, (told: Told | null) => void>();
-  let server: ReturnType<typeof connect>, again = 0;
+  const waiting = new Map<number, (told: Told | null) => void>(); // by number: a late answer is none to the next question
+  let server: ReturnType<typeof connect>, again = 0, asked = 0;
   const ask: Ask = (place, after) => new Promise((done, fail) => {
-    const node = Number(place);
-    waiting.set(node, (told) => (told ? done(told) : fail(new Error("nobody listens there"))));
-    setTimeout(() => fail(new DOMException("", "TimeoutError")), SILENT_MS);
-    server.tell({ ask: node, after });
+    const number = ++asked;
+    waiting.set(number, (told) => (told ? done(told) : fail(new Error("nobody listens there"))));
+    setTimeout(() => { waiting.delete(number); fail(new DOMException("", "TimeoutError")); }, SILENT_MS);
+    server.tell({ ask: Number(place), after, number });
   });
   const leave = () => { live.value?.close(); live.value = film.value = null; };
   const begin = () => {
@@ -31,7 +31,7 @@ export function openCluster(): () => void {
       if (!told) { leave(); said.value = why; again = setTimeout(begin, AGAIN_MS); return; }
       if (told.film) { said.value = ""; watch(new Live(told.film, ask)); }
       if (told.troubles) troubles.value = told.troubles;
-      if (told.node) waiting.get(told.node)?.(told.told);
+      if (told.number) waiting.get(told.number)?.(told.told);
       if (told.error) said.value = why = told.error;
     });
   };

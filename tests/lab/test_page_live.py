@@ -70,3 +70,4 @@ def test_somebody_does_a_lesson_and_wins_a_game(address: str, tmp_path: Path) ->
         page.wait("document.querySelector('h2')?.innerText === 'One promise is enough'")
         press("Ask: node 3", "Deliver the Accept from node 3 to node 1", "Kill: node 3", "Ask: node 2")
         assert "You have won. Slot 0 was chosen in round" in text()
+        page.wait("document.querySelector('h1').innerText === 'The cluster has broken its word.'")

@@ -88,9 +88,9 @@ class _Visit:
     def hear(self, message: Any) -> None:
         """See `Session`."""
         match message:
-            case {"ask": int(node), "after": int(after)} if node in self._members:
+            case {"ask": int(node), "after": int(after), "number": int(number)} if node in self._members:
                 self._look()
-                self._begin(self._ask(NodeId(node), after))
+                self._begin(self._ask(NodeId(node), after, number))
             case {"order": str(order), "node": int(node)} if order in ORDERS and node in self._members:
                 self._begin(self._obey(order, NodeId(node)))
             case _:
@@ -105,8 +105,8 @@ class _Visit:
         done = work if isinstance(work, Deferred) else Deferred.fromCoroutine(work)
         done.addErrback(lambda failure: self._log.failure("a page of the cluster could not be served", failure))
 
-    async def _ask(self, node: NodeId, after: int) -> None:
-        """Tell what a node has noted; None: nobody listens there."""
+    async def _ask(self, node: NodeId, after: int, number: int) -> None:
+        """Tell what a node has noted; None: nobody listens there. `number`: of the question."""
         told = None
         place = f"http://{self._world.config.node(node).http}/reels?after={after}"
         try:
@@ -116,7 +116,7 @@ class _Visit:
             return  # the page notices it, too
         except (ConnectError, ConnectionLost, ResponseFailed):
             pass
-        self._tell({"node": node, "told": told})
+        self._tell({"number": number, "told": told})
 
     async def _obey(self, order: str, node: NodeId) -> None:
         trouble = self._trouble(node)
