@@ -8,7 +8,7 @@ DECIDED: Final = "decided"
 FAULT: Final = "fault"
 CHANGE: Final = "change"
 READ: Final = "read"
-"""Only simulated clusters tell these three: what is done to processes and links; to disks, clocks and users; and reads."""
+"""Only simulated clusters tell these: what is done to processes and links; to disks, clocks and users; and reads."""
 
 
 class Line(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -54,6 +54,8 @@ class Harm(NamedTuple):
             return self.one.harm
         what = self.error.partition(": ")[2].partition(" [")[0].strip(" .") or self.error
         what = re.sub(r"\((\d+), (\d+)\)", r"\1.\2", what)  # an instance of EPaxos
+        what = re.sub(r"^AssertionError\('(.+)'\)", r"a node finds that \1, and stops", what)
+        what = re.sub(r"^\d+ more requests are answered: .*", "the cluster stands still: clients wait in vain", what)
         what = re.sub(r"(.*): not within (\d+) ms", r"after \2 ms it is still not true that \1", what)
         return f"{what[:1].upper()}{what[1:]}."
 

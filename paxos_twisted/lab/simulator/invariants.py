@@ -265,7 +265,9 @@ class LogInvariants(Invariants):
         for command, result in zip(commands, results, strict=True):
             if slot < len(known):
                 if known[slot] != command:
-                    raise Violation(f"AGR: node {node} applies {command!r} in slot {slot}, others {known[slot]!r}")
+                    raise Violation(
+                        f"AGR: node {node} applies something else in slot {slot} than others [{command!r}, {known[slot]!r}]"
+                    )
             else:
                 self.check_first(node, slot, command)
                 known.append(command)

@@ -64,6 +64,8 @@ def explaining(lines: Sequence[Line], film: Film, error: str) -> list[Line]:
     if error.startswith("LIN"):  # it is found when the run has long gone on
         ends = [at for kind in (READ, DECIDED) for at, line in enumerate(lines) if line.kind == kind and is_topic(line)]
         lines = lines[: ends[0] + 1] if ends else lines
+    if film.engine == "multipaxos" and error.startswith("AGR") and slots:
+        lines = sorted([*_untold_votes(lines, film, slots[0]), *lines], key=lambda line: line.time_ns)
     chosen = _with_fates((line for line in lines if is_topic(line) or is_frame(line)), film)
     told = list(_once(_with_whole_cuts(chosen), is_about_rounds=bool(rounds) and not slots))
     begin = next((at for at, line in enumerate(told) if slots and is_topic(line) and not line.is_open), 0)
@@ -78,6 +80,16 @@ def explaining(lines: Sequence[Line], film: Film, error: str) -> list[Line]:
     while told and told[0].kind == FAULT and RETURN.search(told[0].text):
         del told[0]
     return told
+
+
+def _untold_votes(lines: Sequence[Line], film: Film, slot: str) -> Iterator[Line]:
+    """The votes in a slot of which no Learn tells: that of a proposer, or one for a dead node. They count, too."""
+    learns = [line for line in lines if line.kind == "Learn" and line.is_about(slot)]
+    for vote in film.votes:
+        is_told = any(line.node == vote.node and f"round {vote.rnd}." in line.text for line in learns)
+        if not is_told and vote.slot <= int(slot) < vote.slot + vote.count:
+            text = f"votes in slot {slot}, round {vote.rnd}"
+            yield Line(vote.time_ms * 1_000_000, vote.node, "voted", text, slot=int(slot), count=1)
 
 
 def _with_fates(lines: Iterable[Line], film: Film) -> Iterator[Line]:

@@ -148,7 +148,12 @@ def _leaves_at_once(put: Any) -> None:
     )
 
 
-@mutant("id-is-enough", "A seal lets in a data directory, not whoever has its id.", scenario="same-id-other-disk")
+@mutant(
+    "id-is-enough",
+    "A seal lets in a data directory, not whoever has its id.",
+    scenario="same-id-other-disk",
+    harm="A node takes part with a new disk that no seal has let in.",
+)
 def _id_is_enough(put: Any) -> None:
     look = SimNode._look_for_epoch
 

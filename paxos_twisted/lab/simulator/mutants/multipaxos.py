@@ -338,7 +338,6 @@ def _catch_up_tells_votes(put: Any) -> None:
 @mutant(
     "apply-over-holes",
     "Slots are applied in order, without holes.",
-    harm="A node is about to apply a slot before the one in front of it. It notices that, and stops.",
 )
 def _apply_over_holes(put: Any) -> None:
     def mutated(self: MultiPaxos, decisions: Any) -> None:
