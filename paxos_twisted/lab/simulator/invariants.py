@@ -266,7 +266,7 @@ class LogInvariants(Invariants):
             if slot < len(known):
                 if known[slot] != command:
                     raise Violation(
-                        f"AGR: node {node} applies something else in slot {slot} than others [{command!r}, {known[slot]!r}]"
+                        f"AGR: node {node} differs from others in slot {slot} [{command!r}, {known[slot]!r}]"
                     )
             else:
                 self.check_first(node, slot, command)
