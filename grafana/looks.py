@@ -129,7 +129,7 @@ def lines(
     look.draw_style(common.GraphDrawStyle.BARS if bars else common.GraphDrawStyle.LINE)
     if steady:
         look.line_interpolation(common.LineInterpolation.STEP_AFTER)
-    look.line_width(1).fill_opacity(60 if bars else 25 if stacked else 8)
+    look.line_width(1).fill_opacity(60 if bars else 25 if stacked else 0)
     look.show_points(common.VisibilityMode.NEVER).axis_soft_min(0)
     if unit == "short":
         look.axis_soft_max(4)  # else the axis jumps between 0 and 1 with each event

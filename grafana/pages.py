@@ -56,7 +56,7 @@ NODE: Final = Page(
     title="Paxos: Node internals",
     story="Where a node's time, memory and disk go. Choose one node above, or compare them.",
     sections=(
-        section("The nodes", shelf(6, (16, p.NODES), (4, p.WAL_ERRORS), (4, p.MISMATCHES))),
+        section("The nodes", shelf(6, (24, p.NODES)), shelf(3, (12, p.WAL_ERRORS), (12, p.MISMATCHES))),
         section(
             "What is busy",
             shelf(8, (8, p.CPU), (8, p.REACTOR), (8, p.FSYNC)),
