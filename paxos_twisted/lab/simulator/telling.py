@@ -74,7 +74,7 @@ def explaining(lines: Sequence[Line], film: Film, error: str) -> list[Line]:
         line = told[at]
         if is_topic(line) and not line.is_open:
             return 3, at
-        return (2 if line.kind == CHANGE or (at >= begin and is_frame(line)) else int(at >= begin)), at
+        return (2 if line.kind == CHANGE or (slots and at >= begin and is_frame(line)) else int(at >= begin)), at
 
     told = [told[at] for at in sorted(sorted(range(len(told)), key=weight)[-LINES_MAX:])]
     while told and told[0].kind == FAULT and RETURN.search(told[0].text):
@@ -132,7 +132,11 @@ def _with_whole_cuts(lines: Iterable[Line]) -> Iterator[Line]:
 def _once(lines: Iterable[Line], *, is_about_rounds: bool) -> Iterator[Line]:
     """Without what a node repeats. Where only rounds matter, the first slot of a round stands for all."""
     said: dict[int, set[object]] = defaultdict(set)
+    last: dict[int, str] = {}
     for line in lines:
+        if last.get(line.node) == line.text:
+            continue
+        last[line.node] = line.text
         gist: object = line.to, line.text
         if is_about_rounds and line.kind in ("Accept", "Learn"):
             gist = line.kind, *re.findall(r"round \d+", line.text)

@@ -258,7 +258,6 @@ def _new_commands_too_low(put: Any) -> None:
     "bound-bytes-forgotten",
     "What phase 1 has bound fills the window, so that all open votes fit one promise.",
     stress="frames",
-    harm="The open votes no longer fit one promise. No phase 1 can end, and clients wait for ever.",
 )
 def _bound_bytes_forgotten(put: Any) -> None:
     take = Proposer._take_commands
@@ -397,7 +396,7 @@ def _series_forgotten(put: Any) -> None:
     "A series is applied as a whole.",
     40,
     "series",
-    harm="A node applies only half of a series. The client gets fewer results than it has sent operations.",
+    harm="A node applies only half of a series. The other operations are lost.",
 )
 def _series_in_halves(put: Any) -> None:
     apply_series = ReplicatedState._apply_series
@@ -473,7 +472,7 @@ def _date_that_jumps(put: Any) -> None:
     "What an operation that failed has written is undone.",
     20,
     application="kv",
-    harm="An operation has failed, but what it wrote until then is still there, and a client sees it.",
+    harm="An operation has failed, but what it wrote until then is still there.",
 )
 def _half_an_operation(put: Any) -> None:
     put(replicated, "undo", list.clear)

@@ -95,7 +95,7 @@ def mixed_round_learns(stage: Stage) -> None:
         return None if isinstance(message, AskFollow) and src != leader else 0
 
     cluster.network.filter = fate
-    cluster.add_clients(1, Habits(requests=1, reads=False))
+    cluster.add_clients(1, Habits(requests=20, reads=False))
     cluster.run_until(lambda: evidence(cluster).voters.get((0, first), 0).bit_count() == 2, 2000, "two have voted")
     cluster.run(5)
     cluster.kill(leader)
