@@ -87,7 +87,7 @@ export function drawStage(ctx: CanvasRenderingContext2D, film: Film, t: number, 
     ctx.font = `600 ${Math.round(r * (label.length > 2 ? 0.45 : 0.8))}px ${FONT}`; ctx.textAlign = "center"; ctx.textBaseline = "middle";
     ctx.fillText(label, x, y + 1);
     ctx.font = `500 12px ${FONT}`; ctx.fillStyle = down ? c.fault : c.soft;
-    const word = leaderless && isFull ? "serves" : node === leader ? `leads in round ${state.rnd}` : ROLES[state.role] ?? (film.file.claim ? "" : "follows");
+    const word = leaderless && isFull ? "serves" : node === leader ? (w < 320 ? "leads" : `leads in round ${state.rnd}`) : ROLES[state.role] ?? (film.file.claim ? "" : "follows");
     const half = ctx.measureText(word).width / 2;
     ctx.fillText(word, Math.max(half + 1, Math.min(w - half - 1, x)), y + (y < cy - 10 ? -r - 14 : r + 16));
   }
