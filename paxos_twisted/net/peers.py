@@ -52,6 +52,7 @@ class PeerLinks:
     ) -> None:
         self.local = local
         self.on_newer_epoch: Callable[[], None] = lambda: None
+        self._epoch_heard = local.epoch
         self.kinds: tuple[type[Any], ...] = get_args(message_type) or (message_type,)
         """The message types."""
         self.links = {
@@ -157,7 +158,8 @@ class PeerLinks:
         rejected = self.local.check_peer(hello, connection.who)
         if rejected is not None:
             self._reject(connection, node, rejected)
-            if rejected.reason == "epoch" and hello.epoch > self.local.epoch:
+            if rejected.reason == "epoch" and hello.epoch > self._epoch_heard:
+                self._epoch_heard = hello.epoch
                 self.on_newer_epoch()
             return None
         self._refusals.pop(node, None)

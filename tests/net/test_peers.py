@@ -326,5 +326,6 @@ def test_a_peer_of_a_newer_epoch_is_told_to_the_node_at_once() -> None:
     shell = Shell()
     told: list[bool] = []
     shell.links.on_newer_epoch = lambda: told.append(True)
-    shell.accept().say(encode(peer_hello(epoch=1)))
-    assert told
+    for _ in range(2):
+        shell.accept().say(encode(peer_hello(epoch=1)))
+    assert told == [True]
