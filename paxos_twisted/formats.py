@@ -14,10 +14,10 @@ from typing import Final
 from paxos_twisted import __version__
 
 OLDEST: Final = 3
-"""That of 0.2.0, the first version with this promise."""
+"""The oldest one that is still read."""
 
 USERS: Final = 4
-"""Brought users and their rights, see `paxos_twisted.core.users`."""
+"""Brought users and their rights, see `paxos_twisted.core.users`. That of 0.2.0, the first release."""
 
 NEWEST: Final = 4
 
