@@ -160,6 +160,7 @@ def test_a_user_has_his_part_of_the_state_and_leaves_the_rest_to_others() -> Non
     assert ask(ann, Put("one more", b"")) == "ok"
     change(kind="limit", name="ann", bytes_max=1000)
     assert ask(ann, Put("and one", b"")) == "quota"
+    assert ask(ann, Delete("ann 3")) == "ok"
     other = ReplicatedState(KeyValueStore(), 10**6, state_mib=1)
     other.install(state.applied, [*pieces_of(state)], digest_of(state.applied, [*pieces_of(state)]))
     assert +other.owners.used == +state.owners.used

@@ -64,6 +64,20 @@ def test_what_is_forbidden_is_refused_everywhere_and_so_are_its_copies() -> None
     assert ask(state, 1, 2) == BankResult(17, 0, "funds")
 
 
+def test_a_right_counts_from_its_slot_on() -> None:
+    state = a_state()
+    change(state, "set", "ann")
+    early, late = (Command(session_id(1, 5), NO_SLOT, seq, 1, BankOp(BALANCE, 17)) for seq in (1, 2))
+    results = state.apply(state.applied + 1, [early, UserChange("", 0, "set", "ann", ("all",)), late])
+    assert results == [Refusal("forbidden", ("account 17",)), None, BankResult(17, 0)]
+
+
+def test_what_was_decided_is_applied_though_the_token_has_ended() -> None:
+    state = a_state()
+    assert [change(state, "set", "ann", "all"), change(state, "token", "ann")] == ["done"] * 2  # it ends in 1970
+    assert ask(state, 1) == BankResult(17, 0, "funds")
+
+
 def test_nobody_gets_the_number_of_another_user_or_comes_back_with_an_old_certificate() -> None:
     state = a_state()
 

@@ -152,6 +152,11 @@ def test_nothing_is_said_to_a_stranger(certs: Path, answers: str, wanted: int | 
     assert (server.heard, client.heard) == (b"", b"")
 
 
+def test_nobody_is_recognised_by_an_earlier_visit(certs: Path) -> None:
+    _, _, connection = talk(certs / "ann.crt", certs / "node-1.crt")
+    assert not connection.ends[0]._tls.session.has_ticket
+
+
 def test_clusters_of_the_same_name_do_not_meet(certs: Path, others: Path) -> None:
     client, server, _ = talk(certs / "ann.crt", others / "node-1.crt")
     assert client.lost == "its certificate was signed by another authority than ours: it belongs to another cluster"
