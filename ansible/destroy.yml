@@ -119,6 +119,7 @@
         path: "{{ item }}"
         state: absent
       loop:
+        - /etc/prometheus/certs
         - /etc/prometheus/rules
         - /etc/prometheus/targets
         - /etc/grafana/paxos

@@ -40,6 +40,7 @@ services:
     volumes:
       - ./prepare.py:/prepare.py:ro
       - etc:/etc/paxosnode
+      - scraper:/var/lib/paxosnode # here a new volume belongs to the image's user
       - data1:/data/1
       - data2:/data/2
       - data3:/data/3
@@ -84,7 +85,10 @@ services:
       - ../prometheus/prometheus.yml:/etc/prometheus/prometheus.yml:ro
       - ../prometheus/rules:/etc/prometheus/rules:ro
       - ./targets:/etc/prometheus/targets:ro
+      - scraper:/etc/prometheus/certs:ro
       - metrics:/prometheus
+    depends_on:
+      prepare: {condition: service_completed_successfully}
 
   grafana:
     image: ${GRAFANA_IMAGE:-docker.io/grafana/grafana:12.2.0}
@@ -108,6 +112,7 @@ networks:
 
 volumes:
   etc:
+  scraper:
   data1:
   data2:
   data3:

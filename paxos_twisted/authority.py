@@ -31,6 +31,9 @@ AUTHORITY_DAYS: Final = 3650
 DAYS_LEFT: Final = 60
 """A certificate that ends sooner is made anew, wherever one would be made if it were missing."""
 
+ANY_NODE: Final = "paxosnode"
+"""A host name in the certificates of all nodes: Prometheus and curl can ask for it, wherever a node is."""
+
 AHEAD: Final = dt.timedelta(days=1)
 """They begin in the past: clocks differ."""
 
@@ -71,7 +74,7 @@ def issue(
     if not certificate.exists():
         _found(certificate, key, cluster)
         made.append(AUTHORITY)
-    wanted = {f"{NODE}-{node}": (NODE, str(node), list(hosts)) for node, hosts in nodes.items()}
+    wanted = {f"{NODE}-{node}": (NODE, str(node), [ANY_NODE, *hosts]) for node, hosts in nodes.items()}
     known = {file.stem for file in folder.glob("*.crt") if USERS.fullmatch(file.stem)}
     for user in sorted({*users, *known}):
         if not USERS.fullmatch(user):

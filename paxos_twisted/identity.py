@@ -29,6 +29,9 @@ AUTHORITY: Final = "ca"
 OPERATOR: Final = "operator"
 """Whoever has made the cluster."""
 
+PROMETHEUS: Final = "prometheus"
+"""May see the pages of nodes without having been let in: they are needed most when the cluster can decide nothing."""
+
 NODE: Final = "node"
 USER: Final = "user"
 

@@ -17,6 +17,13 @@ alerting:
 
 scrape_configs:
   - job_name: paxosnode
+    # For a cluster in clear text, leave out the lines that are marked.
+    scheme: https # TLS
+    tls_config: # TLS
+      server_name: paxosnode # TLS
+      ca_file: certs/ca.crt # TLS
+      cert_file: certs/prometheus.crt # TLS
+      key_file: certs/prometheus.key # TLS
     file_sd_configs:
       - files: [targets/paxosnode*.yml]
         refresh_interval: 10s

@@ -126,18 +126,26 @@ class Alertmanager:
 
 
 @contextmanager
-def prometheus(folder: Path, targets: Mapping[str, str], hold: str | None = None) -> Iterator[Prometheus]:
+def prometheus(
+    folder: Path, targets: Mapping[str, str], hold: str | None = None, certs: Path | None = None
+) -> Iterator[Prometheus]:
     """Prometheus, with prometheus/prometheus.yml as it is, scraping these targets (file name -> text).
 
     Args:
         hold: let alerts fire after so long at the latest, e.g. "2s". None: as the rules say.
+        certs: the folder with its certificate. None: it scrapes in clear text.
 
     Raises:
         MissingProgram: it is not installed.
     """
     command = [program("prometheus")]
     shutil.copytree(HERE / "rules", folder / "rules")
-    shutil.copy(HERE / "prometheus.yml", folder)
+    settings = (HERE / "prometheus.yml").read_text("utf-8")
+    if certs is None:
+        settings = re.sub(r".* # TLS\n", "", settings)
+    else:
+        (folder / "certs").symlink_to(certs)
+    (folder / "prometheus.yml").write_text(settings, encoding="utf-8")
     if hold is not None:
         for path in (folder / "rules").glob("*.yml"):
             path.write_text(re.sub(r"\bfor: \d+\w+", f"for: {hold}", path.read_text("utf-8")), encoding="utf-8")

@@ -26,6 +26,8 @@ export interface FilmFile {
   rules?: string;
   /** Only in a live one: where to ask each node for what is new. */
   live?: Record<string, string>;
+  /** Orders are taken there, too. */
+  buttons?: boolean;
   /** Of a real cluster, but complete: by node, how many µs its clock is ahead, and what it has told. */
   told?: Record<string, [ahead: number, told: Told]>;
   /** Nodes that have told it before they died. */

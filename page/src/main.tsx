@@ -2,7 +2,6 @@ import "./style.css";
 import { computed, effect, signal, untracked } from "@preact/signals";
 import { render } from "preact";
 import { useEffect, useRef } from "preact/hooks";
-import { hasKey } from "./buttons";
 import { dark } from "./colours";
 import { CLIENT, Film, says, type Call, type Event, type FilmFile, type Message } from "./film";
 import { ENGINES, Gallery, type Entry } from "./gallery";
@@ -263,7 +262,7 @@ function Page() {
         onPoint={(x, y, _, drag) => !drag && pick(arrows.map((a) => [far(a, x, y), a.what] as const).filter(([d]) => d < 8).sort((a, b) => a[0] - b[0])[0]?.[1])} /></section>}
       <section class="logs"><Picture name="log" label={f.file.claim ? "The calls that show it" : "The log of each node"} draw={(ctx, w, h) => (f.file.claim ? drawProof : f.file.proposals ? drawSlot : drawLog)(ctx, film.value!, t.value, w, h)} />
         {f.file.claim ? null : f.file.leaderless ? <p class="legend"><i class="decided" />applied. Each node has its own order, where that makes no difference.</p> : <p class="legend" hidden={!!f.file.proposals}><i class="empty" />empty <i class="voted" />voted for <i class="decided" />decided. A slot has the colour of the leader that asked for the votes.</p>}</section>
-      <aside>{isHelp.value ? <Help file={f.file} /> : chosen.value ? <Chosen /> : <>{part ? <part.Side /> : live.value && hasKey() && <OwnOrders />}<Story /></>}</aside>
+      <aside>{isHelp.value ? <Help file={f.file} /> : chosen.value ? <Chosen /> : <>{part ? <part.Side /> : f.file.buttons && <OwnOrders />}<Story /></>}</aside>
       <p class="unseen" role="status">{spoken.value}</p>
       <footer><Controls />
         <Picture name="line" label="The whole film: answers to clients, leaders and faults" draw={(ctx, w, h) => drawTimeline(ctx, film.value!, t.value, w, h)}

@@ -3,7 +3,6 @@ import "./orders.css";
 import { signal } from "@preact/signals";
 import { Live, SILENT_MS, type Ask, type Told } from "./live";
 import type { Part } from "./parts";
-import { press } from "./buttons";
 import { connect } from "./server";
 import { film, live, t, watch } from "./state";
 
@@ -58,7 +57,17 @@ function Rows(props: { troubles: Record<string, string>; can: (node: number) => 
 
 export const Orders = () => <Rows troubles={troubles.value} can={() => ALL} give={give} />;
 
-/** On a node's own page: what a node can do to its messages, and a leader to itself. */
+/** Give a node an order. Returns what is wrong; "": it is done. */
+async function press(url: string, node: number, order: string): Promise<string> {
+  try {
+    const answer = await fetch(`${url}/${order}`, { method: "POST" });
+    return answer.ok ? "" : await answer.text();
+  } catch {
+    return `Node ${node} does not answer.`;
+  }
+}
+
+/** On the page of `paxosctl live`: what a node can do to its messages, and a leader to itself. */
 export function OwnOrders() {
   const { file } = film.value!, lead = film.value!.leader(t.value);
   return <Rows troubles={live.value!.troubles.value} can={(node) => (node === lead && !file.leaderless ? [...FEW, ["resign", "Let another one lead"]] : FEW)}

@@ -130,6 +130,11 @@ class ClusterFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         "Connections are encrypted, and both sides show [certificates](security.md#certificates). `clear`: everybody "
         "can listen, and may do everything.",
     ] = "tls"
+    pages: Annotated[
+        Literal["closed", "open"],
+        "`open`: the [HTTP pages](security.md#the-http-pages) that only show something answer everybody, also in clear "
+        "text.",
+    ] = "closed"
     profile: Annotated[
         Literal["default", "lab"],
         "`lab` follows the university lab: `alpha: 1`, `detector.policy: lab`, and reads that take slots.",

@@ -109,6 +109,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     """By id."""
     is_encrypted: bool = True
     """Connections are, and everybody proves who he is."""
+    has_open_pages: bool = False
+    """Those that only show something answer everybody nevertheless."""
     warnings: tuple[str, ...] = ()
     """What works but is probably not meant so."""
 
@@ -289,6 +291,7 @@ def _checked(file: ClusterFile, path: Path, name: str, report: Report) -> Config
         shared=shared,
         nodes=nodes,
         is_encrypted=file.security == "tls",
+        has_open_pages=file.pages == "open",
         warnings=tuple(report.warnings),
     )
 

@@ -50,6 +50,7 @@ def effective(config: Config, node_id: int | None = None) -> str:
         "state_mib": shared.state_mib,
         "reads_take_slots": shared.reads_take_slots,
         "security": "tls" if config.is_encrypted else "clear",
+        "pages": "open" if config.has_open_pages else "closed",
     }
     lines = [f"{name}: {as_yaml(value)}" for name, value in keys.items()]
     lines += ["nodes:", *(_node(node.id, node.address, node.http, str(node.data_dir)) for node in config.nodes)]

@@ -126,6 +126,10 @@ class Users:
         self.are_there = bool(self._numbers)
         self.on_change()
 
+    def knows(self, name: str) -> bool:
+        """Whether there is such a user, or ever was."""
+        return name in self._numbers
+
     def number_of(self, who: Who | None) -> int:
         """The number of the user whom a certificate names. Who needs none, as all is in clear text, counts as the
         operator, and so do nodes.

@@ -1,7 +1,6 @@
 """`paxosctl`: look at a cluster, check it, give it orders, break it on purpose."""
 
 import contextlib
-import secrets
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -33,6 +32,7 @@ from paxos_twisted.ctl.command_line import (
 )
 from paxos_twisted.ctl.config_commands import config_group
 from paxos_twisted.ctl.lines import export
+from paxos_twisted.ctl.live import live
 from paxos_twisted.ctl.member_commands import members
 from paxos_twisted.ctl.program import Program
 from paxos_twisted.ctl.rescue import rescue
@@ -100,6 +100,7 @@ cli.add_command(rescue)
 cli.add_command(members)
 cli.add_command(users)
 cli.add_command(audit)
+cli.add_command(live)
 
 
 @cli.command()
@@ -260,28 +261,6 @@ def film(settings: Settings, /, file: Path, **given: Any) -> None:
         fail(str(error), EXIT_UNKNOWN)
     file.write_text(page, encoding="utf-8")
     click.echo(f"{file}: what the nodes remember. Open it in a browser.")
-
-
-@cli.command()
-@options
-@click.pass_obj
-def live(settings: Settings, /, **given: Any) -> None:
-    """Print the address of the live page, with buttons.
-
-    With them you cut nodes off, slow them down, mend them, and let another one lead. Whoever has this address can press
-    them for an hour. Without what stands behind the # it shows the cluster, and no buttons.
-    """
-    key = secrets.token_hex(32)
-    answers = ask_all(settings.apis(settings.take(**given).config()).values(), lambda api: _admitted(api, key))
-    found = [address for address in answers.values() if isinstance(address, str)]
-    if not found:
-        fail("; ".join(f"node {node}: {error}" for node, error in answers.items()), EXIT_FAILED)
-    click.echo(found[0])
-
-
-def _admitted(api: NodeApi, key: str) -> str:
-    api.order("buttons", {"key": key})
-    return f"http://{api.address}/live#{key}"
 
 
 @cli.command()

@@ -105,7 +105,9 @@ def users(
     table = Table("user", "may", "has written", box=box.SIMPLE_HEAD, pad_edge=False)
     table.add_row("operator", "all")
     for one in found:
-        room = f"{one['bytes'] / 2**20:.0f} of {one['bytes_max'] / 2**20:.0f} MiB"
+        room = (
+            f"{one['bytes'] / 2**20:.0f} of {one['bytes_max'] / 2**20:.0f} MiB" if one["bytes_max"] else "not counted"
+        )
         table.add_row(one["name"], ", ".join(one["rights"]), room)
     Console(markup=False, highlight=False).print(table)
 
@@ -116,7 +118,7 @@ def users(
 def audit(settings: Settings, /, **given: Any) -> None:
     """Show who has given which orders to the nodes.
 
-    Each node remembers its last 1000 since it was started. Its log has all of them.
+    Each node remembers its last 1000 since it was started. Its log has all that were carried out.
     """
     answers = ask_all(settings.apis(settings.take(**given).config()).values(), lambda api: api.order("audit", {}))
     failed = {node: answer for node, answer in answers.items() if isinstance(answer, NodeError)}

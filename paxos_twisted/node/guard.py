@@ -1,4 +1,4 @@
-"""Who may give an order to this node, and who has given which."""
+"""Who may look at this node or give it an order, and who has given which."""
 
 import time
 from collections import deque
@@ -9,9 +9,9 @@ import msgspec
 from twisted.logger import Logger
 
 from paxos_twisted.foreign import visible
-from paxos_twisted.identity import GUEST, Stranger, Who
+from paxos_twisted.identity import GUEST, NODE, OPERATOR, PROMETHEUS, Stranger, Who
 from paxos_twisted.net.clients import ClientPort
-from paxos_twisted.observe.http import Refusal
+from paxos_twisted.observe.http import LOOK, Refusal
 
 RIGHTS: Final = {
     "watch": "observe",
@@ -19,7 +19,6 @@ RIGHTS: Final = {
     "members": "members",
     "users": "users",
     "fault": "faults",
-    "buttons": "faults",
     "backup": "backup",
     "archive": "backup",
     "snapshot": "backup",
@@ -51,33 +50,42 @@ class Given(msgspec.Struct, frozen=True):
 
 
 class Guard:
-    """Looks at every order. The last KEPT_MAX are kept here, and all are in the node's log.
+    """Looks at every order. The last KEPT_MAX are kept here, and all that were carried out are in the node's log.
 
     Args:
         clients: the port that knows who comes; None while the node is not running.
     """
 
     def __init__(self, clients: Callable[[], ClientPort | None]) -> None:
-        self.given: deque[Given] = deque(maxlen=KEPT_MAX)
+        self.done: deque[Given] = deque(maxlen=KEPT_MAX)
+        self.refused: deque[Given] = deque(maxlen=KEPT_MAX)
+        """Apart from the others: any user can make many of these."""
         self._clients = clients
 
     def check(self, who: Who | None, token: str, order: str) -> None:
-        """Whether somebody may give this order.
+        """Whether somebody may give this order, or LOOK.
 
         Raises:
-            Refusal: he may not.
+            Stranger: the cluster does not know him.
+            Refusal: he may not, or this node cannot tell yet.
         """
-        clients, right = self._clients(), RIGHTS[order]
-        if clients is None:
-            return  # the order will find out
+        clients, right = self._clients(), "observe" if order == LOOK else RIGHTS[order]
+        is_scrape = order == LOOK and who is not None and who.name == PROMETHEUS
+        if clients is None:  # no order is carried out now, and pages tell only that the node starts
+            if who is None or who.kind == NODE or who.name == OPERATOR or is_scrape:
+                return
+            raise Refusal("the node reads its log, and knows no users yet", 503)
+        if is_scrape and not clients.users.knows(PROMETHEUS):
+            return
         try:
-            is_allowed = clients.users.may(clients.log_in.number_of(who, token), (right,))
+            number = clients.log_in.number_of(who, token)
         except Stranger as error:
-            raise Refusal(str(error), 403) from error
-        if not is_allowed:
+            clients.connections.count("http", "certificate", str(error))
+            raise
+        if not clients.users.may(number, (right,)):
             raise Refusal(f"you may not do this: it needs the right {right!r}", 403)
 
-    def note(self, who: object, token: str, address: str, order: str, about: dict[str, Any], outcome: str) -> None:
+    def note(self, who: Who | None, token: str, address: str, order: str, about: dict[str, Any], outcome: str) -> None:
         """Write an order down."""
         if order in SHOWS or (order == "users" and not about):
             return
@@ -85,6 +93,9 @@ class Guard:
         words = " ".join((order, *(f"{name}={msgspec.json.encode(shown[name]).decode()}" for name in shown)))
         name = token.partition(":")[0] if who is GUEST and token else str(who or "anybody").removeprefix("user ")
         words, name = visible(words)[:WORDS_MAX], visible(name)[:64]
-        given = Given(time.time_ns() // 1_000_000, name, address, words, visible(outcome))
-        self.given.append(given)
-        log.info("{user} at {address} has ordered {order}: {outcome}", **msgspec.structs.asdict(given))
+        given = Given(time.time_ns() // 1_000_000, name, address, words, visible(outcome)[:WORDS_MAX])
+        is_done = outcome == "done"
+        (self.done if is_done else self.refused).append(given)
+        log.info(
+            "{user} at {address} has ordered {order}: {outcome}", is_record=is_done, **msgspec.structs.asdict(given)
+        )

@@ -7,7 +7,6 @@ and only if somebody does.
 
 import time
 from collections import deque
-from collections.abc import Callable
 from typing import Final
 
 import msgspec
@@ -17,10 +16,10 @@ from paxos_twisted.address import Address, parse_address
 from paxos_twisted.clock import date_ns
 from paxos_twisted.config.config import Config
 from paxos_twisted.net.reactor import Clock
-from paxos_twisted.node.buttons import trouble_of
 from paxos_twisted.node.tape import Tape
-from paxos_twisted.observe.film import Film
-from paxos_twisted.observe.http import Page, Refusal, Reply, sentence
+from paxos_twisted.observe.buttons import trouble_of
+from paxos_twisted.observe.film import LIVE_POLICY, Film
+from paxos_twisted.observe.http import Page, Reply
 from paxos_twisted.observe.reel import Reel
 
 REEL_S: Final = 0.1
@@ -39,8 +38,6 @@ class Live:
     def __init__(self, config: Config, clock: Clock) -> None:
         self.tape: Tape | None = None
         """None until the node takes part."""
-        self.press: Callable[[str, bytes], None]
-        """See `Orders.press`."""
         self._config = config
         self._clock = clock
         self._reels: deque[tuple[int, bytes]] = deque()  # (end, JSON)
@@ -49,17 +46,14 @@ class Live:
 
     def pages(self) -> dict[str, Page]:
         """By their names."""
-        return {"live": Page("GET", self.page), "reels": Page("GET", self.reels), "press": Page("POST", self.pressed)}
+        return {"live": Page("GET", self.page), "reels": Page("GET", self.reels)}
 
     def page(self, request: Request) -> Reply:
         """The page. It may run its script, and ask the nodes; nothing else."""
         shared = self._config.shared
         nodes = {node.id: f"http://{node.http}" if node.http else "" for node in self._config.nodes}
         film = Film(shared.cluster, shared.engine, shared.application, self._config.members, 0)
-        policy = (
-            "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; font-src data:; "
-            f"connect-src 'self' {' '.join(_source(node.http) for node in self._config.nodes if node.http)}"
-        )
+        policy = " ".join((LIVE_POLICY, *(_source(node.http) for node in self._config.nodes if node.http)))
         return Reply(
             200,
             "text/html; charset=utf-8",
@@ -85,17 +79,6 @@ class Live:
         trouble = msgspec.json.encode("" if self.tape is None else trouble_of(self.tape.faults()))
         body = b'{"now":%d,"told":%d,"trouble":%s,"story":%s,"reels":[%s]}' % (now_us, told_us, trouble, story, reels)
         return Reply(200, "application/json", body, self._sharing(request))
-
-    def pressed(self, request: Request) -> Reply:
-        """A button was pressed, see `paxos_twisted.node.buttons`."""
-        assert request.content is not None
-        try:
-            address = request.getClientAddress()  # type: ignore[no-untyped-call]
-            self.press(str(address.host), request.content.read())
-        except (ValueError, Refusal) as error:
-            code = error.code if isinstance(error, Refusal) else 400
-            return sentence(code, str(error), *self._sharing(request))
-        return sentence(200, "done", *self._sharing(request))
 
     def _add(self, reel: Reel) -> None:
         if self._reels and reel.end < self._reels[-1][0]:  # the clock was set back: they would be told again and again

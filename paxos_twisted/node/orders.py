@@ -23,7 +23,6 @@ from paxos_twisted.limits import NODE_ID_MAX, NODES_MAX, RIGHT_CHARACTERS_MAX, R
 from paxos_twisted.net.faults import FaultLayer, format_rule, read_request
 from paxos_twisted.net.reactor import Clock
 from paxos_twisted.node.assemble import Parts
-from paxos_twisted.node.buttons import RESIGN, Buttons, rules_for
 from paxos_twisted.node.guard import RIGHTS, Guard
 from paxos_twisted.node.watch import Watch
 from paxos_twisted.observe.happenings import Happenings
@@ -79,7 +78,6 @@ class Orders:
         self._happenings = happenings
         self._watch: Watch | None = None
         self.guard = Guard(lambda: None if (parts := self._parts()) is None else parts.clients)
-        self._buttons = Buttons(clock)
 
     def actions(self) -> dict[str, Action]:
         """By the name in the path."""
@@ -203,27 +201,6 @@ class Orders:
         log.warn("message faults, as ordered: {rules} (seed {seed})", rules="; ".join(texts) or "none", seed=seed)
         return {"rules": texts, "seed": seed}
 
-    def buttons(self, order: dict[str, Any]) -> dict[str, Any]:
-        """Let whoever knows {"key": …} press the buttons of the live page for an hour, see `Buttons`."""
-        key = order.pop("key", None)
-        self._running(order)
-        self._buttons.admit(key)
-        return {}
-
-    def press(self, address: str, body: bytes) -> None:
-        """Somebody has pressed a button.
-
-        Raises:
-            Refusal, ValueError: as the other orders.
-        """
-        node = self._running({}).driver.node
-        order = self._buttons.check(node, body)
-        if order == RESIGN:
-            self.handover({})
-        else:
-            self.fault({"seed": 0, "rules": rules_for(order, node)})
-        self.guard.note("a live page", "", address, order, {}, "done")
-
     def watch(self, order: dict[str, Any]) -> Story:
         """Tell what this node says, decides and goes through: what is new since the answer before, of which `watch` and
         `told` come back. `paxosctl watch` asks for it again and again."""
@@ -238,7 +215,7 @@ class Orders:
     def audit(self, order: dict[str, Any]) -> dict[str, Any]:
         """Who has given which order to this node."""
         self._running(order)
-        return {"orders": list(self.guard.given)}
+        return {"orders": [*self.guard.done, *self.guard.refused]}
 
     def users(self, order: dict[str, Any]) -> "dict[str, Any] | Deferred[dict[str, Any]]":
         """Who may do what; or {"kind", "name", "rights"}: change that, see `UserChange`.
@@ -254,16 +231,22 @@ class Orders:
             raise Refusal(f"node {driver.node} takes no commands{_whoever(driver.leader)}")
         users = driver.state.users
         if change is None:
-            state = driver.state
             return {
                 "users": [
-                    {"name": user.name, "rights": user.rights, "bytes": state.owners.used[number], "bytes_max": most}
+                    {
+                        "name": user.name,
+                        "rights": user.rights,
+                        "bytes": driver.state.owners.used[number],
+                        "bytes_max": driver.state.room_of(number) if driver.is_ordered else None,
+                    }
                     for number, user in users.table.items()
-                    if number and user.rights is not None and (most := state.room_of(number))
+                    if number and user.rights is not None
                 ]
             }
         if driver.state.application.format < USERS:
             raise Refusal("this cluster does not know users yet; type: paxosctl members upgrade")
+        if change.kind == "limit" and not driver.is_ordered:
+            raise ValueError("with the engine epaxos only the whole state has a limit: state_mib")
         done: Deferred[Outcome] = Deferred()
         self._inputs.call(driver.change_users, change, done.callback)
 

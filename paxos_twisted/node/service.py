@@ -470,7 +470,6 @@ class NodeService(MultiService):
         where = self.config.node(self.node).http
         if where is not None:
             orders = Orders(self.config, self.reactor, self.inputs, lambda: self.parts, self.events.happenings)
-            self.live.press = orders.press
             site: Any = make_site(
                 clock,
                 registry=self.registry,
@@ -483,6 +482,7 @@ class NodeService(MultiService):
                 address=str(self.config.node(self.node).address),
                 pages=self.live.pages(),
                 needs_tls=self.identity is not None,
+                is_open=self.config.has_open_pages,
                 guard=orders.guard,
             )
             if self.identity is not None:

@@ -19,6 +19,11 @@ COLUMNS: Final = ("sent", "took", "src", "dst", "kind", "slot", "count", "rnd", 
 CLIENT: Final = 100
 """Number of the first client, where clients and nodes are numbered together."""
 
+LIVE_POLICY: Final = (
+    "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; font-src data:; connect-src 'self'"
+)
+"""What a browser lets the live page do."""
+
 
 class Message(msgspec.Struct):
     """One message to one node."""
@@ -117,9 +122,9 @@ class Film(msgspec.Struct):
         """The page with this film in it: one file that needs no other, and asks nobody."""
         return page_with(self.packed())
 
-    def live_page(self, nodes: Mapping[NodeId, str]) -> str:
+    def live_page(self, nodes: Mapping[NodeId, str], *, has_buttons: bool = False) -> str:
         """The page for a film that goes on. `nodes`: where to ask each of them for what is new."""
-        return page_with({**self.packed(), "live": nodes})
+        return page_with({**self.packed(), "live": nodes, "buttons": has_buttons})
 
     def packed(self) -> dict[str, Any]:
         """As the page reads it."""

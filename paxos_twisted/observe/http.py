@@ -8,6 +8,7 @@ Everything is rendered on the reactor's thread from the objects given to `make_s
 
 import time
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple, Protocol, cast
 
@@ -25,7 +26,7 @@ from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Request, Site
 
 from paxos_twisted.foreign import on_page, visible, visible_json
-from paxos_twisted.identity import Who
+from paxos_twisted.identity import Stranger, Who
 from paxos_twisted.limits import HTTP_ANSWER_S, HTTP_BODY_BYTES_MAX, HTTP_CONNECTIONS_MAX, HTTP_REQUEST_S
 from paxos_twisted.net.reactor import Clock, DelayedCall
 from paxos_twisted.observe.stream import Stream
@@ -34,6 +35,12 @@ from paxos_twisted.wire.handshake import Rejected
 
 TEXT: Final = "text/plain; charset=utf-8"
 OPEN_METRICS: Final = "application/openmetrics-text; version=1.0.0; charset=utf-8"
+
+LOOK: Final = "look"
+"""In place of an order: to see a page."""
+
+HEALTH: Final = (b"livez", b"readyz")
+"""The pages that answer everybody."""
 
 log = Logger()
 
@@ -52,10 +59,11 @@ shown as JSON, a Reply, or a Deferred of one. ValueError: the body makes no sens
 
 
 class Guard(Protocol):
-    """Looks at the orders."""
+    """Looks at those who ask."""
 
     def check(self, who: Who | None, token: str, order: str) -> None:
-        """Raises `Refusal` if somebody may not give this order. None: he need not say who he is."""
+        """Raises `Refusal` if somebody may not give this order, or LOOK; `Stranger` if nobody knows him. None: he need
+        not say who he is."""
         ...
 
     def note(self, who: Who | None, token: str, address: str, order: str, about: dict[str, Any], outcome: str) -> None:
@@ -335,6 +343,7 @@ def make_site(
     count: Callable[[str, str], None] = lambda reason, text: None,
     pages: Mapping[str, Page] = MappingProxyType({}),
     needs_tls: bool = False,
+    is_open: bool = False,
     guard: Guard | None = None,
 ) -> WrappingFactory:
     """Return the factory to listen with.
@@ -350,7 +359,8 @@ def make_site(
         events: what /events shows as JSON.
         count: is told (reason, text) of connections that were closed: "full", "timeout", "slow".
         pages: further ones, by name.
-        needs_tls: admin calls are taken from encrypted connections only.
+        needs_tls: only HEALTH is answered in clear text.
+        is_open: all pages that only show something answer everybody nevertheless.
         guard: decides who may give which order; None: everybody may give all.
     """
     clock = cast(Clock, reactor)
@@ -358,6 +368,10 @@ def make_site(
     root = make_root(clock, registry, ready, status, orders, title=title, alive=alive, events=events)
     for name, page in pages.items():
         _put(root, name.encode(), page)
+    if needs_tls and not is_open:
+        for path, child in cast(dict[bytes, Resource], root.children).items():
+            if isinstance(child, Page) and path not in HEALTH:
+                child.answer = partial(_guarded, guard, child.answer)
     not_here = f"this is the HTTP port of {title}; clients and nodes connect to {address}"
     return _Door(_Site(root, requestFactory=_LimitedRequest, timeout=None, reactor=reactor), clock, count, not_here)
 
@@ -406,6 +420,25 @@ def _put(folder: Resource, name: bytes, page: Resource) -> None:
     folder.putChild(name, page)  # type: ignore[arg-type]
 
 
+def _asker(request: Request) -> tuple[Who | None, str]:
+    """Whom the certificate names (None: it came in clear text), and the token."""
+    token = (request.getHeader(b"authorization") or b"").decode("latin-1").removeprefix("Bearer ")
+    return getattr(request.channel.transport, "who", None), token
+
+
+def _guarded(guard: Guard | None, answer: Answer, request: Request) -> "Reply | Deferred[Reply]":
+    """A page behind the check of name and rights."""
+    who, token = _asker(request)
+    if who is None:
+        return sentence(403, "this page needs TLS and the right 'observe'; try paxosctl status, or paxosctl live")
+    try:
+        if guard is not None:
+            guard.check(who, token, LOOK)
+    except (Stranger, Refusal) as error:
+        return sentence(error.code if isinstance(error, Refusal) else 403, str(error))
+    return answer(request)
+
+
 class _Order:
     """An admin action behind the check of name and rights."""
 
@@ -417,17 +450,16 @@ class _Order:
 
     def __call__(self, request: Request) -> "Reply | Deferred[Reply]":
         """Answer one POST."""
-        who: Who | None = getattr(request.channel.transport, "who", None)
+        who, token = _asker(request)
         if self.needs_tls and who is None:
             return sentence(403, "admin calls need TLS and a certificate of this cluster: paxosctl has both")
         if request.getHeader(b"content-type") != b"application/json":  # no page of others can make a browser send that
             return sentence(415, "admin calls need the header Content-Type: application/json")
-        token = (request.getHeader(b"authorization") or b"").decode("latin-1").removeprefix("Bearer ")
         try:
             assert request.content is not None
             body = request.content.read()
             order = msgspec.json.decode(body, type=dict[str, Any]) if body.strip() else {}
-        except (msgspec.DecodeError, RecursionError) as error:
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             return sentence(400, f"the body is not a JSON object: {error}")
         about = dict(order)  # actions take it to pieces
 
@@ -452,6 +484,8 @@ class _Order:
             if self.guard is not None:
                 self.guard.check(who, token, self.name)
             result = self.action(order)
+        except Stranger as error:  # not noted: he could write any name, and push all others out of the record
+            return sentence(403, str(error))
         except (ValueError, Refusal) as error:
             return refused(error)
         return result.addCallbacks(done, failed) if isinstance(result, Deferred) else done(result)

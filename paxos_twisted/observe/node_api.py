@@ -212,7 +212,7 @@ class NodeApi:
     def not_ready(self) -> str | None:
         """None when the node serves, otherwise why not (also when it does not answer)."""
         try:
-            self._request("GET", "/readyz")
+            self.page("/readyz")
         except NodeError as error:
             return str(error)
         return None
@@ -255,7 +255,7 @@ class NodeApi:
         Raises:
             NodeError: it does not answer.
         """
-        return visible(self._request("GET", "/metrics").decode(errors="replace"), keep="\n")
+        return visible(self.page("/metrics").decode(errors="replace"), keep="\n")
 
     def order(self, name: str, body: Mapping[str, Any]) -> Any:
         """POST /admin/<name>. Returns what the node says.
@@ -274,36 +274,37 @@ class NodeApi:
         Raises:
             NodeError: as `order`, also while the answer is read.
         """
-        headers = {"Content-Type": "application/json"}
-        if isinstance(self._identity, Identity) and self._identity.token:
-            headers["Authorization"] = f"Bearer {self._identity.token}"
-        with self._answer("POST", f"/admin/{name}", msgspec.json.encode(body), headers) as answer:
+        with self._answer("POST", f"/admin/{name}", msgspec.json.encode(body)) as answer:
             yield answer
 
     def _decoded(self, path: str, kind: type[Value]) -> Value:
         try:
-            return msgspec.convert(all_visible(msgspec.json.decode(self._request("GET", path))), kind)
+            return msgspec.convert(all_visible(msgspec.json.decode(self.page(path))), kind)
         except msgspec.DecodeError as error:
             raise NodeError(f"{self.address} does not answer like a node: {error}") from error
 
-    def _request(
-        self, method: str, path: str, body: bytes | None = None, headers: Mapping[str, str] | None = None
-    ) -> bytes:
-        with self._answer(method, path, body, headers) as answer:
+    def page(self, path: str) -> bytes:
+        """A page as it is.
+
+        Raises:
+            NodeError: the node does not answer or refuses.
+        """
+        with self._answer("GET", path) as answer:
             return answer.read(ANSWER_BYTES_MAX)
 
     @contextmanager
-    def _answer(
-        self, method: str, path: str, body: bytes | None, headers: Mapping[str, str] | None
-    ) -> Iterator[http.client.HTTPResponse]:
+    def _answer(self, method: str, path: str, body: bytes | None = None) -> Iterator[http.client.HTTPResponse]:
         """An answer with success, to be read."""
         where = self.address
         if where is None:
             raise NodeUnreachable(f"the configuration gives node {self.node} no http address")
+        headers = {"Content-Type": "application/json"} if body else {}
+        if isinstance(self._identity, Identity) and self._identity.token:
+            headers["Authorization"] = f"Bearer {self._identity.token}"
         connection = http.client.HTTPConnection(where.host, where.port, timeout=self.timeout_s)
         try:
             connection.sock = self._connected(where)
-            connection.request(method, path, body, dict(headers or {}))
+            connection.request(method, path, body, headers)
             answer = connection.getresponse()
             if answer.status >= 300:
                 text = answer.read(2000).decode(errors="replace").strip() or answer.reason

@@ -42,6 +42,6 @@ class Reels(msgspec.Struct, frozen=True):
     """Everything before is told."""
     reels: list[Reel]
     trouble: str = ""
-    """What was done to the messages of this node: see `paxos_twisted.node.buttons`."""
+    """What was done to the messages of this node: see `paxos_twisted.observe.buttons`."""
     story: list[Event] = []
     """All events that the node remembers, with dates: microseconds since 1970."""

@@ -31,10 +31,11 @@ def compose() -> Any:
 @pytest.fixture
 def prepare(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
     """docker/prepare.py with folders of its own."""
-    for name in ("etc", "data/1", "data/2", "data/3"):
+    for name in ("etc", "scraper", "data/1", "data/2", "data/3"):
         (tmp_path / name).mkdir(parents=True)
     monkeypatch.setenv("PAXOS_ETC", str(tmp_path / "etc"))
     monkeypatch.setenv("PAXOS_DATA", str(tmp_path / "data"))
+    monkeypatch.setenv("PAXOS_SCRAPER", str(tmp_path / "scraper"))
     spec = importlib.util.spec_from_file_location("docker_prepare", DOCKER / "prepare.py")
     assert spec is not None and spec.loader is not None
     module = importlib.util.module_from_spec(spec)
@@ -123,6 +124,7 @@ def test_prometheus_finds_nodes_and_bench(compose: Any, prepare: Any) -> None:
     found = yaml.safe_load((DOCKER / "targets" / "paxosnode.yml").read_text(encoding="utf-8"))
     assert [entry["labels"] for entry in found] == [entry["labels"] for entry in wanted]
     assert [entry["targets"] for entry in found] == [[f"{name}:7201"] for name in NODES]
+    assert {file.name for file in prepare.SCRAPER.iterdir()} == {"ca.crt", "prometheus.crt", "prometheus.key"}
     (bench,) = yaml.safe_load((DOCKER / "targets" / "bankclient.yml").read_text(encoding="utf-8"))
     assert bench["targets"] == [f"bench:{compose['services']['bench']['entrypoint'][-1]}"]
 

@@ -8,8 +8,10 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from signal import SIGKILL
+from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 import msgspec
@@ -208,25 +210,27 @@ def test_the_live_page_goes_on_when_the_leader_dies_that_has_served_it(healed: L
 
 
 @pytest.mark.skipif(CHROMIUM is None, reason="there is no chromium")
-def test_a_node_is_cut_off_and_mended_on_its_own_page_by_who_has_the_key(healed: LocalCluster, tmp_path: Path) -> None:
-    address, node = ctl(healed, "live").strip(), next(one for one in healed.members if one != healed.leader())
+def test_a_node_is_cut_off_and_mended_on_the_live_page_by_who_has_the_key(healed: LocalCluster, tmp_path: Path) -> None:
+    node = next(one for one in healed.members if one != healed.leader())
 
     def faults() -> object:
         status = healed.apis[node].status()
         return status.faults
 
-    with Browser(tmp_path) as page:
-        page.open(address.partition("#")[0])
-        page.wait("!!document.querySelector('h1')")
-        assert not page.run("!!document.querySelector('.orders')")
-        page.open("about:blank")
+    with start("paxosctl", "-c", healed.config_path, "live") as relay, Browser(tmp_path) as page, ExitStack() as end:
+        end.callback(relay.terminate)
+        assert relay.stdout is not None
+        address = relay.stdout.readline().split()[0]
+        with pytest.raises(HTTPError, match="403") as refused:
+            urlopen(f"{address[:-2]}/{node}/cut", b"", WAIT_S)
+        refused.value.close()
         page.open(address)
         for order, rules in (("Cut off", [f"{node}<->* partition"]), ("Mend", None)):
             button = f"document.querySelector('[aria-label=\"{order} node {node}\"]')"
             page.wait(f"!!{button}")
             page.run(f"{button}.click()")
             healed.until(lambda rules=rules: faults() == rules, WAIT_S, f"{order}: not done")  # type: ignore[misc]
-    assert "a live page" in ctl(healed, "audit")
+    assert "partition" in ctl(healed, "audit")
 
 
 @pytest.mark.skipif(CHROMIUM is None, reason="there is no chromium")

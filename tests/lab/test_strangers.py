@@ -1,7 +1,8 @@
-"""A cluster as `paxoscluster up` makes it, and people who do not belong to it."""
+"""A cluster with the default settings, and people who do not belong to it."""
 
 import json
 import os
+import shutil
 import socket
 import threading
 import urllib.error
@@ -13,15 +14,22 @@ from pathlib import Path
 import pytest
 from cluster_tools import run, succeed
 
+from paxos_twisted.config.certificates import make_certificates
+from paxos_twisted.core.users import digest_of
+from paxos_twisted.identity import Identity, with_token
 from paxos_twisted.lab.local.cluster import LocalCluster
+from paxos_twisted.observe.logs import BURST
+from paxos_twisted.observe.node_api import NodeApi, NodeRefused
 from paxos_twisted.types import NodeId
+from prometheus.servers import prometheus
+from prometheus.targets import targets
 
 pytestmark = pytest.mark.integration
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    with LocalCluster.create(tmp_path_factory.mktemp("strangers") / "cluster") as made:
+    with LocalCluster.create(tmp_path_factory.mktemp("strangers") / "cluster", more="pages: closed") as made:
         made.start()
         made.wait_ready()
         made.leader()
@@ -88,15 +96,47 @@ def test_clients_of_others_are_told_why_they_are_refused(cluster: LocalCluster, 
     assert all("belongs to another cluster" in node["error"] for node in json.loads(seen.stdout)["nodes"].values())
 
 
-def test_orders_in_clear_text_are_refused(cluster: LocalCluster) -> None:
-    http = cluster.config.node(2).http
-    with urllib.request.urlopen(f"http://{http}/readyz", timeout=30) as page:
-        assert page.read() == b"ready\n", "pages that only show something are for everybody"
-    order = urllib.request.Request(f"http://{http}/admin/watch", b"{}", {"Content-Type": "application/json"})
-    with pytest.raises(urllib.error.HTTPError) as refused, urllib.request.urlopen(order, timeout=30):
-        pass
-    assert refused.value.read() == b"admin calls need TLS and a certificate of this cluster: paxosctl has both\n"
-    refused.value.close()
+def test_strangers_hear_only_whether_a_node_is_well(cluster: LocalCluster) -> None:
+    node = cluster.config.node(cluster.leader())
+    for identity in None, with_token(cluster.config.certs, ""), with_token(cluster.config.certs, "mallory:guess"):
+        stranger = NodeApi(node.id, node.http, 30, identity)
+        assert [stranger.page("/livez"), stranger.page("/readyz")] == [b"alive\n", b"ready\n"]
+        why = "token" if identity else "TLS"
+        for page in "/", "/metrics", "/status", "/events", "/clock", "/live", "/reels":
+            with pytest.raises(NodeRefused, match=why):
+                stranger.page(page)
+        with pytest.raises(NodeRefused, match=why):
+            stranger.order("handover", {})
+    assert "handover" not in str(cluster.apis[node.id].order("audit", {})), "nor can they fill the record"
+
+
+def test_pages_need_a_right_and_the_log_has_every_order(cluster: LocalCluster) -> None:
+    node = cluster.config.node(cluster.leader())
+    operator = NodeApi(node.id, node.http, 30, Identity(cluster.config.certs / "operator.crt"))
+    ben = NodeApi(node.id, node.http, 30, with_token(cluster.config.certs, "ben:1"))
+    for _ in range(BURST):
+        operator.order("users", {"kind": "set", "name": "ben"})
+    operator.order("users", {"kind": "token", "name": "ben", "key": digest_of("ben:1"), "ends_ms": 1 << 50})
+    with pytest.raises(NodeRefused, match="it needs the right 'observe'"):
+        ben.status()
+    operator.order("users", {"kind": "set", "name": "ben", "rights": ["observe"]})
+    assert ben.status().node == node.id
+    cluster.until(lambda: '["observe"]: done' in cluster.log(node.id).read_text(), 30, "it is not in the log")
+
+
+@pytest.mark.skipif(shutil.which("prometheus") is None, reason="there is no prometheus")
+def test_prometheus_may_look_until_it_is_removed(cluster: LocalCluster, tmp_path: Path) -> None:
+    make_certificates(cluster.config, ["prometheus"])
+    with prometheus(tmp_path, {"paxosnode": targets(cluster.config)}, certs=cluster.config.certs) as server:
+        cluster.until(lambda: len(server.get("query", query="up == 1")["result"]) == 3, 60, "they are not scraped")
+    node = cluster.config.node(cluster.leader())
+    scraper = NodeApi(node.id, node.http, 30, Identity(cluster.config.certs / "prometheus.crt"))
+    with pytest.raises(NodeRefused, match="there is no user prometheus"):
+        scraper.order("watch", {})
+    for kind in "set", "remove":
+        cluster.apis[node.id].order("users", {"kind": kind, "name": "prometheus"})
+    with pytest.raises(NodeRefused, match="there is no user prometheus"):
+        scraper.metrics()
 
 
 def test_a_user_may_do_what_the_operator_allows(cluster: LocalCluster) -> None:
@@ -148,10 +188,10 @@ def test_whoever_sees_all_packets_reads_nothing(cluster: LocalCluster) -> None:
         wire.settimeout(0.1)
         succeed("paxosctl", "-c", cluster.config_path, "users", "add", "eve", "--may", "account 4711471147")
         token = succeed("paxosctl", "-c", cluster.config_path, "users", "token", "eve").strip()
-        urllib.request.urlopen(f"http://{cluster.config.node(2).http}/status", timeout=30).close()
-        words = b"4711471147", token.encode(), b"GET /status"
+        urllib.request.urlopen(f"http://{cluster.config.node(2).http}/livez", timeout=30).close()
+        words = b"4711471147", token.encode(), b"GET /livez"
         with suppress(TimeoutError):
-            while b"GET /status" not in seen:
+            while b"GET /livez" not in seen:
                 packet = wire.recv(65536)
                 seen.update(word for word in words if word in packet)
-    assert seen == {b"GET /status"}, "a page that is for everybody; orders, rights and tokens are not to be seen"
+    assert seen == {b"GET /livez"}, "a page that is for everybody; orders, rights and tokens are not to be seen"

@@ -9,6 +9,7 @@ import pytest
 import yaml
 from click.testing import CliRunner
 
+from paxos_twisted.authority import issue
 from paxos_twisted.config.config import load, make_config
 from prometheus.__main__ import FOLDER, generated
 from prometheus.alerts import ALERTS, RUNBOOKS
@@ -54,6 +55,7 @@ def test_prometheus_accepts_the_rules() -> None:
 def test_prometheus_accepts_its_configuration_with_targets(tmp_path: Path) -> None:
     shutil.copytree(HOME / "rules", tmp_path / "rules")
     shutil.copy(HOME / "prometheus.yml", tmp_path)
+    issue(tmp_path / "certs", "demo", {}, ["prometheus"])
     (tmp_path / "targets").mkdir()
     for job in (JOB, MACHINES, "bankclient", "alertmanager"):
         (tmp_path / "targets" / f"{job}.yml").write_text("- targets: ['127.0.0.1:9100']\n", encoding="utf-8")

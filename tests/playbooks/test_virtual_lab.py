@@ -166,11 +166,9 @@ def test_deploy_serves_and_a_second_run_changes_nothing(run: Run) -> None:
     assert {name: row["changed"] for name, row in second.items()} == dict.fromkeys(second, 0)
 
 
-def shown(address: str) -> set[str]:
+def shown(page: str) -> set[str]:
     """The metrics of a node that have values."""
-    with urllib.request.urlopen(f"http://{address}/metrics", timeout=10) as page:
-        lines = page.read().decode().splitlines()
-    return {re.split(r"[ {]", line)[0] for line in lines if not line.startswith("#")}
+    return {re.split(r"[ {]", line)[0] for line in page.splitlines() if line and not line.startswith("#")}
 
 
 def test_a_deployed_node_shows_the_metrics_of_a_local_one(run: Run, tmp_path: Path) -> None:
@@ -178,9 +176,9 @@ def test_a_deployed_node_shows_the_metrics_of_a_local_one(run: Run, tmp_path: Pa
     with LocalCluster.create(tmp_path / "local") as cluster:
         cluster.start()
         cluster.wait_served()
-        local = shown(str(cluster.config.node(1).http))
+        local = shown(cluster.apis[cluster.members[0]].metrics())
     assert "process_cpu_seconds_total" in local
-    assert shown("10.79.79.1:7201") == local
+    assert shown(run("./paxoslab", "ssh", "node1", "sudo paxosctl -c /etc/paxosnode/cluster.yml metrics 1")) == local
 
 
 def test_a_data_disk_that_is_mounted_late_keeps_no_node_down(run: Run) -> None:

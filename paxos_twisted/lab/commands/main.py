@@ -379,8 +379,11 @@ def _hints(cluster: LocalCluster, directory: Path, stop: str) -> Text:
     where = "" if is_found else f" --dir {directory}"
     config = "" if is_found else f" --config {directory / CONFIG}"
     places = [Path(LOCAL_DIRECTORY), Path(LOCAL_DIRECTORY).with_name(shared.application)]  # clients find these
+    live = f"http://{cluster.apis[cluster.members[0]].address}/live"
+    if cluster.config.is_encrypted and not cluster.config.has_open_pages:
+        live = f"paxosctl live{config}"
     lines = (
-        f"http://{cluster.apis[cluster.members[0]].address}/live   (watch it in a browser)",
+        f"{live}   (watch it in a browser)",
         f"paxoscluster page{where}   (there you can break it, too)",
         f"{APPLICATIONS[shared.application].program}{'' if directory in places else config}",
         f"paxosctl watch{config}   (what the nodes say to each other)",

@@ -53,6 +53,8 @@ STOP_S: Final = 10.0
 POLL_S: Final = 0.02
 LOG_LINES_SHOWN: Final = 8
 
+OPEN_PAGES: Final = "pages: open  # browsers and curl may look. Remove this before other machines reach the nodes\n"
+
 
 class LocalCluster:
     """The nodes of one directory. As a context manager it leaves no process behind.
@@ -126,7 +128,7 @@ class LocalCluster:
             profile=profile,
             ports=_ports(2 * f + 1 if nodes is None else nodes, base_port),
             nodes=nodes,
-            more=more,
+            more=more if "pages:" in more else OPEN_PAGES + more,
         )
         try:
             with ExitStack() as undo:

@@ -22,7 +22,7 @@ from paxos_twisted.lab.local.cluster import FROZEN, GONE, LocalCluster
 from paxos_twisted.lab.local.world import Processes
 from paxos_twisted.lab.page.server import Session, Tell
 from paxos_twisted.lab.world import ClusterError
-from paxos_twisted.node.buttons import MEND, RULES, rules_for, trouble_of
+from paxos_twisted.observe.buttons import MEND, RULES, rules_for, trouble_of
 from paxos_twisted.observe.film import Film
 from paxos_twisted.observe.node_api import NodeError, NodeStatus
 from paxos_twisted.types import NodeId
@@ -59,12 +59,15 @@ def open_cluster(directory: Path) -> LocalCluster:
         ValueError: there is none. The text says what to do.
     """
     try:
-        return LocalCluster(directory, dies_with_us=False)
+        cluster = LocalCluster(directory, dies_with_us=False)
     except ClusterError:
         where = "" if directory == Path(LOCAL_DIRECTORY) else f" --dir {directory}"
         raise ValueError(f"There is no cluster yet. Start one in another terminal: paxoscluster up{where}") from None
     except ConfigError as error:
         raise ValueError(str(error)) from error
+    if cluster.config.is_encrypted and not cluster.config.has_open_pages:
+        raise ValueError(f"This page needs the line `pages: open` in {cluster.config_path}. Or type: paxosctl live")
+    return cluster
 
 
 class _Visit:

@@ -51,6 +51,10 @@ argument_specs:
       cluster_http_port:
         type: int
         description: Port for metrics, health, status and orders.
+      cluster_pages:
+        type: str
+        choices: [closed, open]
+        description: Whether the HTTP pages that only show something answer everybody. By default they do not.
       cluster_security:
         type: str
         choices: [tls, clear]

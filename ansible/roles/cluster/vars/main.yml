@@ -9,7 +9,5 @@ cluster_node_data: /var/lib/paxosnode/data
 cluster_client_config: /etc/paxos-twisted/cluster.yml
 cluster_client_certs: /etc/paxos-twisted/certs
 cluster_home: "{{ cluster_install_dir }}/{{ cluster_release.release }}"
-cluster_status_urls: >-
-  {{ cluster_nodes_known | map(attribute='http') | map('regex_replace', '^', 'http://') | list }}
 # Each application has a program for its clients: bankclient, kvclient, chatclient, auctionclient.
 cluster_client: "{{ cluster_application }}client"

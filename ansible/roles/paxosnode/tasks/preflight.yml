@@ -27,7 +27,10 @@
 # One that runs goes on in the format of its cluster. After `paxosctl members upgrade` an older version does not know it.
 - name: Ask a running node for its format
   ansible.builtin.uri:
-    url: "{{ paxosnode_http }}/status"
+    url: "{{ paxosnode_pages }}/status"
+    client_cert: "{{ paxosnode_cert or omit }}"
+    client_key: "{{ paxosnode_key or omit }}"
+    validate_certs: false # the machine asks itself
     return_content: true
     timeout: 3
   register: paxosnode_now

@@ -33,7 +33,10 @@
   block:
     - name: Wait until the node answers
       ansible.builtin.uri:
-        url: "{{ paxosnode_http }}/status"
+        url: "{{ paxosnode_pages }}/status"
+        client_cert: "{{ paxosnode_cert or omit }}"
+        client_key: "{{ paxosnode_key or omit }}"
+        validate_certs: false # the machine asks itself
         timeout: 3
       register: paxosnode_answers
       until: paxosnode_answers is succeeded

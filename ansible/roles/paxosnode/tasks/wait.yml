@@ -3,7 +3,10 @@
   block:
     - name: Wait until it is ready and has caught up
       ansible.builtin.uri:
-        url: "{{ paxosnode_http }}/status"
+        url: "{{ paxosnode_pages }}/status"
+        client_cert: "{{ paxosnode_cert or omit }}"
+        client_key: "{{ paxosnode_key or omit }}"
+        validate_certs: false # the machine asks itself
         return_content: true
         timeout: 3
       register: paxosnode_status

@@ -6,3 +6,7 @@ paxosnode_deployment: >-
   {{ (lookup('ansible.builtin.template', 'roles/cluster/templates/cluster.yml.j2')
       ~ lookup('ansible.builtin.template', 'paxosnode.service.j2', template_vars={'paxosnode_deployment': ''})) | hash('sha256') | truncate(16, true, '') }}
 paxosnode_http: "http://{{ cluster_nodes_known | selectattr('host', 'equalto', inventory_hostname) | map(attribute='http') | first }}"
+# All pages but /readyz and /livez want to know who asks.
+paxosnode_pages: "{{ paxosnode_http | replace('http:', 'https:', 1) if cluster_security == 'tls' else paxosnode_http }}"
+paxosnode_cert: "{{ cluster_node_certs ~ '/node-' ~ paxosnode_id ~ '.crt' if cluster_security == 'tls' else '' }}"
+paxosnode_key: "{{ paxosnode_cert | regex_replace('crt$', 'key') }}"

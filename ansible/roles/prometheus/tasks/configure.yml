@@ -48,14 +48,20 @@
         mode: "0644"
       loop: [paxosnode, machine, alertmanager]
 
+    - name: Write its certificate
+      ansible.builtin.import_tasks: certificate.yml
+
     - name: Copy the configuration
       ansible.builtin.copy:
-        src: "{{ prometheus_files }}/prometheus.yml"
+        content: |
+          {{ prometheus_settings if cluster_security == 'tls' else prometheus_settings | regex_replace('.* # TLS\n', '') }}
         dest: /etc/prometheus/prometheus.yml
         owner: root
         group: root
         mode: "0644"
         validate: promtool check config --syntax-only %s
+      vars:
+        prometheus_settings: "{{ lookup('ansible.builtin.file', prometheus_files ~ '/prometheus.yml') }}"
       notify: Reload Prometheus
 
     - name: Copy the configuration of Alertmanager

@@ -1,0 +1,34 @@
+---
+# Prometheus notices a new one by itself.
+- name: Give Prometheus a certificate
+  when: cluster_security == 'tls'
+  block:
+    - name: Make it, if it is missing
+      ansible.builtin.command:
+        argv:
+          - "{{ ansible_playbook_python }}"
+          - -c
+          - |-
+            import pathlib, sys
+            from paxos_twisted.authority import issue
+            print(*issue(pathlib.Path(sys.argv[1]), sys.argv[2], {}, ["prometheus"]))
+          - "{{ cluster_certs }}"
+          - "{{ cluster_name }}"
+        creates: "{{ cluster_certs }}/prometheus.crt"
+      environment:
+        PYTHONPATH: "{{ cluster_source }}"
+      check_mode: false
+      run_once: true
+      become: false
+      delegate_to: localhost
+
+    - name: Write it
+      ansible.builtin.copy:
+        src: "{{ cluster_certs }}/{{ item }}"
+        dest: /etc/prometheus/certs/
+        owner: root
+        group: prometheus
+        mode: "0440"
+        directory_mode: "0750"
+      diff: false
+      loop: [ca.crt, prometheus.crt, prometheus.key]
