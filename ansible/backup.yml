@@ -22,5 +22,15 @@
   hosts: clients[0]
   gather_facts: false
   become: true
+  pre_tasks:
+    - name: Begin a load
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: load
   roles:
     - role: backup
+  post_tasks:
+    - name: End the load and judge
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: judge

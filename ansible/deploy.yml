@@ -70,20 +70,10 @@
   gather_facts: false
   become: true
   tags: [verify]
-  # Under the load of scale.yml nobody can tell: it does this at its end.
-  vars:
-    deploy_is_quiet: "{{ cluster_auction is not defined }}"
   tasks:
-    - name: Check that all nodes agree
-      ansible.builtin.command:
-        argv: [/usr/local/bin/paxosctl, --config, /etc/paxos-twisted/cluster.yml, verify, --wait, 30s]
-      register: deploy_verified
-      changed_when: false
-      run_once: true
-      when: deploy_is_quiet and not ansible_check_mode
-
-    - name: Show it
-      ansible.builtin.debug:
-        msg: "{{ deploy_verified.stdout_lines | default([]) | map('trim') }}"
-      run_once: true
-      when: deploy_is_quiet
+    # scale.yml does it at its end.
+    - name: Compare the nodes
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: compare
+      when: cluster_auction is not defined and not ansible_check_mode

@@ -1,7 +1,7 @@
 ---
 # Replace a node whose disk or machine is lost, while clients go on working: it begins anew, and gets the data from the
 # others. If its machine is another one, write that into the inventory first. What is left of its data is kept beside the
-# new one. Fails if a single command of a client failed.
+# new one. With cluster_load it fails if a single command failed.
 #
 #   ansible-playbook replace.yml -e replace_node=node2
 

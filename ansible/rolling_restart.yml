@@ -1,9 +1,8 @@
 ---
-# Restart every node, one at a time, the leader last, while clients go on working. Fails if a single command of a client
-# failed, or if leadership moved more than once.
+# Restart every node, one at a time, the leader last, while clients go on working. Fails if a single command of
+# cluster_load failed, or if leadership moved more than once.
 #
 #   ansible-playbook rolling_restart.yml
-#   ansible-playbook rolling_restart.yml -e rolling_load=no     without a load of its own
 
 - name: Check the inventory
   hosts: all
@@ -33,26 +32,23 @@
   gather_facts: false
   become: true
   tasks:
-    - name: Check that all nodes agree
-      ansible.builtin.command:
-        argv: [/usr/local/bin/paxosctl, --config, /etc/paxos-twisted/cluster.yml, --output, json, verify, --wait, 30s]
-      register: rolling_before
-      changed_when: false
-      run_once: true
+    - name: Compare the nodes
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: compare
 
     - name: Know who leads, and in which order to restart
       ansible.builtin.set_fact:
         # The one with the highest id, where nobody leads alone; 0 where nobody does.
         rolling_leader: "{{ ([0] + rolling_nodes | selectattr('role', 'equalto', 'leader') | map(attribute='node') | list) | max }}"
       vars:
-        rolling_nodes: "{{ (rolling_before.stdout | from_json).nodes.values() }}"
+        rolling_nodes: "{{ (cluster_compared.stdout | from_json).nodes.values() }}"
       run_once: true
 
     - name: Begin a load
       ansible.builtin.include_role:
         name: cluster
         tasks_from: load
-      when: rolling_load | default(true) | bool
 
     - name: Say in which order the nodes are restarted
       ansible.builtin.add_host:
@@ -103,14 +99,6 @@
       ansible.builtin.include_role:
         name: cluster
         tasks_from: judge
-      when: rolling_load | default(true) | bool
-
-    - name: Check that all nodes agree
-      ansible.builtin.command:
-        argv: [/usr/local/bin/paxosctl, --config, /etc/paxos-twisted/cluster.yml, --output, json, verify, --wait, 30s]
-      register: rolling_after
-      changed_when: false
-      run_once: true
 
     - name: Check how often leadership moved
       ansible.builtin.assert:
@@ -122,7 +110,7 @@
           leadership moved {{ rolling_moves }} times, from node {{ rolling_leader }} to node {{ rolling_now }}; once would do, as
           the leader is restarted last
       vars:
-        rolling_nodes: "{{ (rolling_after.stdout | from_json).nodes.values() }}"
+        rolling_nodes: "{{ (cluster_compared.stdout | from_json).nodes.values() }}"
         rolling_now: "{{ rolling_nodes | selectattr('role', 'equalto', 'leader') | map(attribute='node') | join(', ') }}"
         rolling_moves: "{{ groups['paxosnodes'] | map('extract', hostvars, ['rolling_led', 'stdout_lines']) | map('length') | sum }}"
         rolling_profile: "{{ cluster_profile | default('default') }}"

@@ -1,7 +1,7 @@
 ---
 # Let the cluster have the members that the inventory names, while clients go on working. New machines are installed, get
 # the data from the others, and then a vote. Machines that are not in the group paxosnodes any more leave: their node is
-# stopped, and its data stays there. Fails if a single command of a client failed. A second run changes nothing.
+# stopped, and its data stays there. With cluster_load it fails if a single command failed. A second run changes nothing.
 #
 #   ansible-playbook scale.yml
 
@@ -49,9 +49,3 @@
       ansible.builtin.include_role:
         name: cluster
         tasks_from: judge
-
-    - name: Check that all nodes agree
-      ansible.builtin.command:
-        argv: [/usr/local/bin/paxosctl, --config, /etc/paxos-twisted/cluster.yml, verify, --wait, 30s]
-      changed_when: false
-      run_once: true

@@ -1,6 +1,6 @@
 ---
-# Bring another version to a running cluster, one node at a time, the leader last, while clients go on working. Fails if a
-# single command of a client failed, or if leadership moved more than once. A second run restarts nothing.
+# Bring another version to a running cluster, one node at a time, the leader last, while clients go on working. Fails if
+# leadership moved more than once, or a single command of cluster_load failed. A second run restarts nothing.
 #
 #   ansible-playbook upgrade.yml
 #   ansible-playbook upgrade.yml -e cluster_source=/somewhere/else   another version than this one; also the last one
@@ -23,13 +23,22 @@
         tasks_from: cleanup
 
 - name: Use what is new
-  hosts: paxosnodes[0]
+  hosts: "{{ 'clients[0]' if upgrade_for_good | default(false) | bool else '!all' }}"
   gather_facts: false
   become: true
   tasks:
+    - name: Begin a load
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: load
+
     - name: Go on in the new format
       ansible.builtin.command:
-        argv: [/usr/local/bin/paxosctl, --config, /etc/paxosnode/cluster.yml, members, upgrade]
+        argv: [/usr/local/bin/paxosctl, --config, /etc/paxos-twisted/cluster.yml, members, upgrade]
       register: upgrade_begun
       changed_when: "'nothing to do' not in upgrade_begun.stderr"
-      when: upgrade_for_good | default(false) | bool
+
+    - name: End the load and judge
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: judge

@@ -193,10 +193,10 @@ def _write(file: Path, data: bytes, mode: int) -> None:
     unfinished.replace(file)
 
 
-def main(folder: str, cluster: str, *nodes: str) -> None:
-    """Make what is missing, and say what was made, for playbooks."""
-    hosts = {int(node.partition("=")[0]): node.partition("=")[2].split(",") for node in nodes}
-    print(" ".join(issue(Path(folder), cluster, hosts)))
+def main(folder: str, cluster: str, *words: str) -> None:
+    """Make what is missing, or with `--anew` everything, and say what was made, for playbooks."""
+    hosts = {int(word.partition("=")[0]): word.partition("=")[2].split(",") for word in words if word != "--anew"}
+    print(" ".join(issue(Path(folder), cluster, hosts, anew="--anew" in words)))
 
 
 if __name__ == "__main__":

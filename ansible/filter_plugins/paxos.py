@@ -108,12 +108,14 @@ def cluster_nodes(names: list[str], hosts: Mapping[str, Mapping[str, Any]]) -> l
     return sorted(rows, key=lambda row: row["id"])
 
 
-def change_problems(wanted: str, found: Mapping[str, str], stop_all: bool) -> list[str]:
+def change_problems(wanted: str, found: Mapping[str, str], stop_all: bool, anew: Iterable[int] = ()) -> list[str]:
     """Whether cluster.yml may become what is wanted, while a cluster runs with what is found (by host; "" is none).
 
     Nodes whose shared settings differ refuse each other, so these cannot be changed one node after the other.
+    `anew`: nodes that are replaced, which may be at another address.
     """
-    new = yaml.safe_load(wanted)
+    new, replaced = yaml.safe_load(wanted), set(anew)
+    new["nodes"] = [node for node in new["nodes"] if node["id"] not in replaced]
     changes: dict[str, list[str]] = {}
     for host, text in found.items():
         old = _yaml(text)

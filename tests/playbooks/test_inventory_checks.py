@@ -206,6 +206,12 @@ def test_a_changed_port_needs_all_nodes_to_stop() -> None:
     assert paxos.change_problems(wanted, {"node1": CLUSTER}, True) == []
 
 
+def test_a_node_that_is_replaced_may_be_on_another_machine() -> None:
+    wanted = CLUSTER.replace("10.0.0.2", "10.0.0.9")
+    assert paxos.change_problems(wanted, {"node1": CLUSTER}, False, [2]) == []
+    assert paxos.change_problems(wanted, {"node1": CLUSTER}, False, [3]) != []
+
+
 def test_other_nodes_become_the_members() -> None:
     wanted = CLUSTER.replace("id: 3", "id: 4")
     assert paxos.change_problems(wanted, {"node1": CLUSTER}, False) == []

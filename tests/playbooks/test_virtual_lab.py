@@ -11,12 +11,15 @@ import re
 import shutil
 import subprocess
 import sys
+import threading
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from paxos_twisted_client import connect
 from test_inventory_checks import load
 from virtual import host, image, network
 from virtual.main import _traces
@@ -28,6 +31,8 @@ ANSIBLE = Path(__file__).resolve().parents[2] / "ansible"
 
 SUBNET = "10.79.79.0/24"
 """Not the one of the lab that a person may be using."""
+
+SECRETS = ANSIBLE / ".secrets" / "virtual-10.79.79"
 
 PROGRAMS = f"{Path(sys.executable).parent}{os.pathsep}{os.environ.get('PATH', '')}"
 
@@ -94,7 +99,7 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
                 ["ssh", "-o", f"ControlPath={socket}", "-O", "exit", "lab"], capture_output=True, check=False
             )
         run("./paxoslab", "down")
-        shutil.rmtree(ANSIBLE / ".secrets" / "virtual-10.79.79", ignore_errors=True)
+        shutil.rmtree(SECRETS, ignore_errors=True)
     assert _traces(Lab.of(SUBNET)) == []
 
 
@@ -252,25 +257,56 @@ def test_a_lost_disk_is_replaced(run: Run) -> None:
 
 def test_the_cluster_grows_and_shrinks_under_load(run: Run) -> None:
     """The playbook itself judges what clients saw."""
+    before = processes(run)
     run("./paxoslab", "up", "--nodes", "5", "--data-mb", "300")
     for members in ("5", "3"):
         output = run(*playbook("scale", "--skip-tags", "monitoring"), PAXOSLAB_MEMBERS=members)
         assert "none failed" in output
         told = run("./paxoslab", "ssh", "node1", "sudo paxosctl --config /etc/paxosnode/cluster.yml members")
         assert f"{members} members" in told
+    assert processes(run) == before
     assert "inactive" in run("./paxoslab", "ssh", "node5", "systemctl is-active paxosnode || true")
 
 
 def test_backups_are_made_and_tried_and_the_oldest_go(run: Run) -> None:
-    for _ in range(2):
-        output = " ".join(run(*playbook("backup", "-e", "backup_keep=1")).split())
-        assert "is good: cluster virtual" in output
-        assert "the second cluster has the same state" in output
-    look = "sudo ls /var/backups/paxos-twisted; cat /var/lib/prometheus/node-exporter/*.prom"
+    folder = "/var/backups/paxos-twisted"
+    run("./paxoslab", "ssh", "monitor", f"sudo install -D /dev/null {folder}/2001-01-01T000000Z.backup")
+    output = " ".join(run(*playbook("backup", "-e", "backup_keep=1")).split())
+    assert "is good: cluster virtual" in output
+    assert "the second cluster has the same state" in output
+    assert "none failed" in output
+    look = f"sudo ls {folder}; cat /var/lib/prometheus/node-exporter/*.prom"
     told = r"\S+\.backup\s+paxos_backup_timestamp_seconds \d+\s+paxos_backup_tried_timestamp_seconds \d+"
     assert re.fullmatch(told, run("./paxoslab", "ssh", "monitor", look).strip())
 
 
+def test_certificates_are_renewed_under_load(run: Run) -> None:
+    before = processes(run)
+    assert "none failed" in run(*playbook("renew"))
+    assert processes(run) == before
+
+
+@pytest.fixture
+def customer(run: Run) -> Iterator[None]:
+    """Pays in all the time, and sees by each balance that nothing was lost or done twice."""
+    is_over = threading.Event()
+
+    def pay() -> None:
+        nodes = ",".join(f"10.79.79.{number}:7101" for number in (1, 2, 3))
+        with connect(None, "bank", nodes=nodes, cluster="virtual", identity=str(SECRETS / "operator.crt")) as bank:
+            balance = bank.balance(8008)
+            while not is_over.wait(0.02):
+                balance += 1
+                assert bank.deposit(8008, 1) == balance
+
+    with ThreadPoolExecutor(1) as threads:
+        paying = threads.submit(pay)
+        yield
+        is_over.set()
+        paying.result()
+
+
+@pytest.mark.usefixtures("customer")
 def test_another_version_comes_and_goes_under_load(run: Run, tmp_path: Path) -> None:
     """The playbook itself judges what clients saw, and how often leadership moved."""
     for name in load(ANSIBLE / "tools" / "release.py").SOURCES:

@@ -2,6 +2,7 @@
 # Settings of the virtual lab. Which ones there are: roles/*/meta/argument_specs.yml.
 cluster_name: virtual
 cluster_reads_take_slots: true
+cluster_load: true
 # Two labs on one machine are two clusters.
 cluster_certs: "{{ playbook_dir }}/.secrets/virtual-{{ lab_network }}"
 

@@ -16,3 +16,4 @@ cluster_certs: "{{ playbook_dir }}/.secrets/{{ inventory_dir | basename }}-{{ cl
 cluster_source: "{{ playbook_dir | dirname }}"
 cluster_build_dir: "{{ playbook_dir }}/.build"
 cluster_install_dir: /opt/paxos-twisted
+cluster_load: false

@@ -73,3 +73,8 @@ argument_specs:
       cluster_install_dir:
         type: path
         description: Where machines keep the programs, one folder for each release.
+      cluster_load:
+        type: bool
+        description: >-
+          Playbooks that change a running cluster run a bench meanwhile, and fail if one of its commands does. It writes at
+          random, in a bank to the accounts 0 to 1000. So it is not for a cluster with real data.

@@ -1,5 +1,5 @@
 ---
-# Ends the load of load.yml. Fails if a single command of a client failed.
+# Ends the load of load.yml. Fails if a single command of a client failed, or if the nodes differ.
 
 - name: End the load
   ansible.builtin.systemd_service:
@@ -7,12 +7,14 @@
     state: stopped
   changed_when: false
   failed_when: false
+  when: cluster_load | bool
   run_once: true
 
 - name: Read what the clients saw
   ansible.builtin.slurp:
     src: /run/paxos-load.json
   register: cluster_seen
+  when: cluster_load | bool
   run_once: true
 
 - name: Judge
@@ -29,4 +31,8 @@
       {{ cluster_bench.together.refused }} refused, {{ cluster_bench.together.unknown }} with unknown outcome
   vars:
     cluster_bench: "{{ cluster_seen.content | b64decode | from_json }}"
+  when: cluster_load | bool
   run_once: true
+
+- name: Compare the nodes
+  ansible.builtin.import_tasks: compare.yml

@@ -1,5 +1,5 @@
 ---
-# Clients that go on working until judge.yml ends them, on the first host of the play.
+# With cluster_load: clients that go on working until judge.yml ends them, on the first host of the play.
 
 - name: Name an auction
   ansible.builtin.command:
@@ -13,14 +13,23 @@
   ansible.builtin.command:
     argv: [/usr/local/bin/auctionclient, "--config={{ cluster_client_config }}", start, "{{ cluster_auction.stdout }}", open]
   changed_when: false
-  when: cluster_application == 'auction'
+  when: cluster_load | bool and cluster_application == 'auction'
+  run_once: true
+
+- name: End the load of a playbook that has failed
+  ansible.builtin.systemd_service:
+    name: paxos-load.service
+    state: stopped
+  changed_when: false
+  failed_when: false
+  when: cluster_load | bool
   run_once: true
 
 - name: Begin a load that lasts until it is stopped
   ansible.builtin.command:
-    argv: "{{ cluster_load + (['--auction=' ~ cluster_auction.stdout] if cluster_application == 'auction' else []) }}"
+    argv: "{{ cluster_bench_words + (['--auction=' ~ cluster_auction.stdout] if cluster_application == 'auction' else []) }}"
   vars:
-    cluster_load:
+    cluster_bench_words:
       - systemd-run
       - --unit=paxos-load
       - --collect
@@ -33,7 +42,8 @@
       - --bench
       - --clients=4
       - --requests=1000000
-      - --rate=200
+      - --rate=100
       - --no-progress
   changed_when: false
+  when: cluster_load | bool
   run_once: true

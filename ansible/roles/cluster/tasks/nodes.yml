@@ -16,8 +16,9 @@
   vars:
     cluster_configs: "{{ dict(cluster_found.keys() | zip(cluster_found.values() | map(attribute='config'))) }}"
     cluster_problems: >-
-      {{ lookup('ansible.builtin.template', 'cluster.yml.j2') | change_problems(cluster_configs, deploy_stop_all | default(false) | bool)
+      {{ lookup('ansible.builtin.template', 'cluster.yml.j2') | change_problems(cluster_configs, deploy_stop_all | default(false) | bool, cluster_anew)
          + (cluster_found | start_problems(paxosnode_first_start | default([]), cluster_ids)) }}
+    cluster_anew: "{{ cluster_nodes_known | selectattr('host', 'in', paxosnode_first_start | default([])) | map(attribute='id') }}"
     cluster_ids: "{{ cluster_nodes_known | items2dict(key_name='host', value_name='id') }}"
   when: cluster_problems | length > 0
   run_once: true
@@ -39,7 +40,9 @@
 # On the controller, and in check mode too. What is there and does not end soon stays as it is.
 - name: Make the certificates that are missing
   ansible.builtin.command:
-    argv: "{{ [ansible_playbook_python, '-m', 'paxos_twisted.authority', cluster_certs, cluster_name] + cluster_hosts_named }}"
+    argv: >-
+      {{ [ansible_playbook_python, '-m', 'paxos_twisted.authority', cluster_certs, cluster_name] + cluster_hosts_named
+         + (['--anew'] if renew_all | default(false) else []) }}
   vars:
     cluster_hosts_named: >-
       {{ cluster_nodes_known | map(attribute='id') | zip(cluster_nodes_known | map(attribute='address')

@@ -89,12 +89,11 @@
     follow: false
 
 - name: Put the commands on the path
-  ansible.builtin.file:
-    src: "{{ item }}"
-    dest: "/usr/local/bin/{{ item | basename }}"
-    state: link
-    force: "{{ ansible_check_mode }}"
-    follow: false
-  loop: >-
-    {{ cluster_release.commands | map('regex_replace', '^', cluster_install_dir ~ '/current/bin/')
-       | difference(cluster_machine.facts.linked) }}
+  ansible.builtin.command:
+    argv: "{{ ['ln', '--symbolic', '--force', '--target-directory=/usr/local/bin'] + cluster_unlinked }}"
+  vars:
+    cluster_unlinked: >-
+      {{ cluster_release.commands | map('regex_replace', '^', cluster_install_dir ~ '/current/bin/')
+         | difference(cluster_machine.facts.linked) }}
+  changed_when: true
+  when: cluster_unlinked | length > 0

@@ -11,15 +11,7 @@
         mode: "0750"
 
     - name: Write its certificate
-      ansible.builtin.copy:
-        src: "{{ cluster_certs }}/{{ item }}"
-        dest: "{{ cluster_node_certs }}/{{ item }}"
-        owner: "{{ paxosnode_user }}"
-        group: "{{ paxosnode_user }}"
-        mode: "0400"
-      diff: false
-      loop: [ca.crt, "node-{{ paxosnode_id }}.crt", "node-{{ paxosnode_id }}.key"]
-      when: cluster_security == 'tls'
+      ansible.builtin.import_tasks: certificate.yml
 
     - name: Write the configuration
       ansible.builtin.template:

@@ -1,9 +1,10 @@
 ---
 paxosnode_unit_file: /etc/systemd/system/{{ cluster_unit }}
 # What a running node was started from: settings, program and unit. It stands in the environment of the process,
-# so that an interrupted deploy knows which nodes it has not restarted yet.
+# so that an interrupted deploy knows which nodes it has not restarted yet. The other nodes are not part of it:
+# a node hears of new members from the cluster.
 paxosnode_deployment: >-
-  {{ (lookup('ansible.builtin.template', 'roles/cluster/templates/cluster.yml.j2')
+  {{ (lookup('ansible.builtin.template', 'roles/cluster/templates/cluster.yml.j2') | regex_replace('  - {id: (?!' ~ paxosnode_id ~ ',).*\n', '')
       ~ lookup('ansible.builtin.template', 'paxosnode.service.j2', template_vars={'paxosnode_deployment': ''})) | hash('sha256') | truncate(16, true, '') }}
 paxosnode_http: "http://{{ cluster_nodes_known | selectattr('host', 'equalto', inventory_hostname) | map(attribute='http') | first }}"
 # All pages but /readyz and /livez want to know who asks.
