@@ -53,6 +53,17 @@
         name: paxosnode
         tasks_from: renew
 
+- name: Give one to Prometheus
+  hosts: monitoring
+  gather_facts: false
+  become: true
+  tags: [monitoring]
+  tasks:
+    - name: Write its certificate
+      ansible.builtin.include_role:
+        name: prometheus
+        tasks_from: certificate
+
 - name: Give them to the clients, and judge
   hosts: clients
   gather_facts: false

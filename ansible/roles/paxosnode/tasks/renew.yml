@@ -1,19 +1,28 @@
 ---
 - name: Ask when its certificate ends
   ansible.builtin.uri:
-    url: "{{ paxosnode_http }}/metrics"
+    url: "{{ paxosnode_pages }}/metrics"
+    client_cert: "{{ paxosnode_cert or omit }}"
+    client_key: "{{ paxosnode_key or omit }}"
+    validate_certs: false # the machine asks itself
     return_content: true
   register: paxosnode_before
+  failed_when: false # the old certificate may not count any more
 
 - name: Write the new one
   ansible.builtin.import_tasks: certificate.yml
 
 - name: Wait until the node uses it
   ansible.builtin.uri:
-    url: "{{ paxosnode_http }}/metrics"
+    url: "{{ paxosnode_pages }}/metrics"
+    client_cert: "{{ paxosnode_cert or omit }}"
+    client_key: "{{ paxosnode_key or omit }}"
+    validate_certs: false # the machine asks itself
     return_content: true
   register: paxosnode_after
-  until: paxosnode_after.content | regex_search(paxosnode_end) != paxosnode_before.content | regex_search(paxosnode_end)
+  until:
+    - paxosnode_after is succeeded
+    - paxosnode_after.content | regex_search(paxosnode_end) != paxosnode_before.content | default('') | regex_search(paxosnode_end)
   retries: "{{ paxosnode_ready_timeout }}"
   delay: 1
   vars:
