@@ -9,6 +9,7 @@ import json
 import os
 import re
 import shutil
+import ssl
 import subprocess
 import sys
 import threading
@@ -183,7 +184,10 @@ def test_a_deployed_node_shows_the_metrics_of_a_local_one(run: Run, tmp_path: Pa
         cluster.wait_served()
         local = shown(cluster.apis[cluster.members[0]].metrics())
     assert "process_cpu_seconds_total" in local
-    assert shown(run("./paxoslab", "ssh", "node1", "sudo paxosctl -c /etc/paxosnode/cluster.yml metrics 1")) == local
+    context = ssl.create_default_context(cafile=SECRETS / "ca.crt")  # as curl does: it looks at the address, too
+    context.load_cert_chain(SECRETS / "prometheus.crt", SECRETS / "prometheus.key")
+    with urllib.request.urlopen("https://10.79.79.1:7201/metrics", timeout=10, context=context) as page:
+        assert shown(page.read().decode()) == local
 
 
 def test_a_data_disk_that_is_mounted_late_keeps_no_node_down(run: Run) -> None:

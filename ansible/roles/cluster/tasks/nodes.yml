@@ -46,7 +46,7 @@
   vars:
     cluster_hosts_named: >-
       {{ cluster_nodes_known | map(attribute='id') | zip(cluster_nodes_known | map(attribute='address')
-         | map('regex_replace', '^\\[?(.*?)\\]?:\\d+$', '\\1')) | map('join', '=') }}
+         | map('regex_replace', ':[0-9]+$', '') | map('trim', '[]')) | map('join', '=') }}
   environment:
     PYTHONPATH: "{{ cluster_source }}"
   register: cluster_certs_made
