@@ -3,6 +3,7 @@
 import os
 import re
 import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -11,30 +12,65 @@ CONFIG: Final = "cluster.yml"
 
 LOCAL_DIRECTORY: Final = "clusters/local"
 """Where `paxoscluster up` puts its cluster, unless --dir or PAXOS_CLUSTER_DIR says otherwise. A second one, with
-another application, lies beside it, in a folder that is called like the application."""
+another application or engine, lies beside it."""
+
+PROCESSES: Final = "processes.json"
+"""In the folder of such a cluster: the processes that were started for it."""
 
 WHERE: Final = f"{CONFIG} in this folder, or that of `paxoscluster up`"
 """For help texts."""
 
 
 def nearby_config(application: str = "") -> Path | None:
-    """The configuration in the current folder, or else the one that `paxoscluster up` has made from here; or the same
-    in the nearest folder above that has one. If `application` is given, it is that of a cluster that runs it, if there
-    is one. Where several are, a line on stderr says which one is meant."""
-    directory = Path(os.environ.get("PAXOS_CLUSTER_DIR") or LOCAL_DIRECTORY)
-    found: list[Path] = []
+    """The configuration in the current folder, or else one that `paxoscluster up` has made from here; or the same in
+    the nearest folder above that has one. A client names its `application`, and gets a cluster that runs it, if there
+    is one. Where several could be meant, a line on stderr says which one is."""
+    found = _nearest(CONFIG)
+    fitting = [path for path in found if application_in(path) == application] if application else found
+    if not fitting:
+        return found[0] if found else None
+    meant = fitting[0]
+    if other := _rival(fitting):
+        print(f"{meant} is meant; for the other cluster here, say --config {other}", file=sys.stderr)
+    if application and meant.with_name(PROCESSES).exists() and not _is_up(meant):
+        print(f"this cluster was stopped; to start it, type: paxoscluster up --dir {meant.parent}", file=sys.stderr)
+    return meant
+
+
+def nearby_directory() -> Path:
+    """The same for `paxoscluster`, which knows only the clusters that it has made."""
+    found = _nearest()
+    if other := _rival(found):
+        print(f"{found[0].parent} is meant; for the other cluster here, say --dir {other.parent}", file=sys.stderr)
+    return found[0].parent if found else Path(LOCAL_DIRECTORY)
+
+
+def _nearest(*files: str) -> list[Path]:
+    """The configurations of the nearest folder that has any: `files`, then clusters that run, then the others."""
+    named = os.environ.get("PAXOS_CLUSTER_DIR")
     for level in range(len(Path.cwd().parts)):
         above = Path(*[".."] * level)
-        found = [path for path in (above / CONFIG, above / directory / CONFIG) if _is_meant(path, level)]
-        if found:
-            directory = above / directory
-            break
-    if found and application:
-        beside = directory.with_name(application) / CONFIG
-        found = [path for path in (*found, beside) if path.is_file() and application_in(path) == application] or found
-    if len(found) > 1:
-        print(f"{found[0]} is meant; for the other cluster here, say --config {found[1]}", file=sys.stderr)
-    return found[0] if found else None
+        first = above / (named or LOCAL_DIRECTORY) / CONFIG
+        beside = [] if named else sorted(set(first.parent.parent.glob(f"*/{CONFIG}")) - {first})
+        made = sorted((path for path in (first, *beside) if _is_meant(path, level)), key=_is_up, reverse=True)
+        if found := [above / file for file in files if _is_meant(above / file, level)] + made:
+            return found
+    return []
+
+
+def _rival(found: list[Path]) -> Path | None:
+    """The second one, unless only the first one runs."""
+    return found[1] if len(found) > 1 and (_is_up(found[1]) or not _is_up(found[0])) else None
+
+
+def _is_up(config: Path) -> bool:
+    """Whether a process lives that `paxoscluster` has started for this cluster."""
+    with suppress(OSError):
+        for pid in re.findall(rb'"pid": (\d+)', config.with_name(PROCESSES).read_bytes()):
+            with suppress(OSError):
+                if b"paxos" in Path(f"/proc/{int(pid)}/cmdline").read_bytes():
+                    return True
+    return False
 
 
 def _is_meant(path: Path, level: int) -> bool:

@@ -6,23 +6,23 @@ from typing import Any, TypeVar
 
 import click
 
-from paxos_twisted.config.nearby import LOCAL_DIRECTORY
+from paxos_twisted.config.nearby import LOCAL_DIRECTORY, nearby_directory
 from paxos_twisted.limits import NODES_MAX
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 def directory_option(function: Function) -> Function:
-    """Add --dir."""
+    """Add --dir. Without it, a command looks for its cluster as clients do; only `up` makes one here."""
+    is_new = function.__name__ == "up"
     return click.option(
         "--dir",
         "directory",
         type=click.Path(file_okay=False, path_type=Path),
-        default=LOCAL_DIRECTORY,
+        default=LOCAL_DIRECTORY if is_new else nearby_directory,
         envvar="PAXOS_CLUSTER_DIR",
-        show_default=True,
         show_envvar=True,
-        help="Folder of the cluster.",
+        help=f"Folder of the cluster. Default: {LOCAL_DIRECTORY if is_new else 'the one in clusters/ that runs'}.",
     )(function)
 
 

@@ -3,6 +3,7 @@
 import signal
 import sys
 import time
+from collections.abc import Mapping
 from pathlib import Path
 from types import FrameType
 from typing import Any, Final, NoReturn
@@ -16,8 +17,8 @@ from paxos_twisted import __version__
 from paxos_twisted.apps.option import application_option
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.config.certificates import make_certificates
-from paxos_twisted.config.config import ConfigError, load
-from paxos_twisted.config.nearby import LOCAL_DIRECTORY, application_in
+from paxos_twisted.config.config import Config, ConfigError, load
+from paxos_twisted.config.nearby import LOCAL_DIRECTORY
 from paxos_twisted.config.spellings import Spelling, respell
 from paxos_twisted.core.registry import ENGINES
 from paxos_twisted.ctl.command_line import EXIT_CODES, EXIT_FAILED, EXIT_OK, EXIT_UNKNOWN, fail
@@ -108,9 +109,9 @@ def main() -> None:
 def up(directory: Path, detach: bool, is_watched: bool, **about: Any) -> None:
     """Start a cluster, and keep its data for the next time.
 
-    Without --dir, one with another application lies beside the first one: clusters/kv.
+    Without --dir, one with another application, engine or size lies beside the first one: clusters/kv.
     """
-    directory = _place(directory, about["application"])
+    directory = _place(directory, about)
     cluster = _made(directory, dies_with_us=not detach, **about)
     running = cluster.alive()
     if running:
@@ -142,17 +143,27 @@ def _check_ports(cluster: LocalCluster) -> None:
         )
 
 
-def _place(directory: Path, application: str) -> Path:
+def _place(directory: Path, about: Mapping[str, Any]) -> Path:
     """Where the cluster lies if nobody says that: the first one in LOCAL_DIRECTORY, others beside it."""
+    is_named = click.get_current_context().get_parameter_source("directory") is not click.core.ParameterSource.DEFAULT
+    if is_named or not (directory / CONFIG).exists() or _fits(load(directory / CONFIG), about):
+        return directory
+    usual = {option.name: option.default for option in up.params}
+    words = {"engine": about["engine"], "profile": about["profile"], "f": f"{2 * about['f'] + 1}-nodes"}
+    unusual = [word for name, word in words.items() if about[name] != usual[name]]
+    return directory.with_name("-".join([about["application"], *unusual]))
+
+
+def _fits(config: Config, about: Mapping[str, Any]) -> bool:
+    """Whether a cluster is what the command line asks for."""
     source = click.get_current_context().get_parameter_source
-    if (
-        source("directory") is click.core.ParameterSource.DEFAULT
-        and source("application") is click.core.ParameterSource.COMMANDLINE
-        and (directory / CONFIG).exists()
-        and application_in(directory / CONFIG) != application
-    ):
-        return directory.with_name(application)
-    return directory
+    there = {
+        "f": (len(config.members) - 1) // 2,
+        "engine": config.shared.engine,
+        "application": config.shared.application,
+        "profile": config.profile,
+    }
+    return all(about[name] == there[name] for name in there if source(name) is click.core.ParameterSource.COMMANDLINE)
 
 
 def _made(directory: Path, *, dies_with_us: bool, **about: Any) -> LocalCluster:
@@ -166,17 +177,10 @@ def _made(directory: Path, *, dies_with_us: bool, **about: Any) -> LocalCluster:
         make_certificates(config)  # the cluster may be older than its certificates, or they are about to end
     cluster = LocalCluster(directory, dies_with_us=dies_with_us)
     shared = cluster.config.shared
-    there = {
-        "f": (len(cluster.members) - 1) // 2,
-        "engine": shared.engine,
-        "application": shared.application,
-        "profile": cluster.config.profile,
-    }
-    if any(source(name) is click.core.ParameterSource.COMMANDLINE and about[name] != there[name] for name in there):
+    if not _fits(config, about):
         raise ClusterError(
             f"{directory} holds a cluster of {len(cluster.members)} nodes with engine {shared.engine}, application "
-            f"{shared.application} and profile {cluster.config.profile}. For another one "
-            f"beside it, say --dir {directory.with_name(about['application'])}"
+            f"{shared.application} and profile {config.profile}. For another one, name a new folder with --dir"
         )
     cluster.begin_if_new()
     return cluster
@@ -348,6 +352,8 @@ def _meant(cluster: LocalCluster, words: tuple[str, ...]) -> list[NodeId]:
             ids = ", ".join(map(str, cluster.members))
             raise click.UsageError(f"With engine {cluster.config.shared.engine} nobody leads; name a node: {ids}.")
         elif word == "leader":
+            if not cluster.alive():
+                raise ClusterError(f"no node runs; to start them, type: paxoscluster up --dir {cluster.directory}")
             nodes.append(cluster.leader(5.0))
         elif word.isdecimal() and int(word) in cluster.members:
             nodes.append(NodeId(int(word)))

@@ -9,9 +9,9 @@ from typing import Final
 
 import msgspec
 
+from paxos_twisted.config.nearby import PROCESSES
 from paxos_twisted.lab.local.processes import Process
 
-FILE: Final = "processes.json"
 LOCK: Final = "processes.lock"
 
 
@@ -29,7 +29,7 @@ class Memory(msgspec.Struct):
 def recall(directory: Path) -> Memory:
     """What is remembered. A missing or damaged file means that nothing is: then nothing will be stopped either."""
     try:
-        return msgspec.json.decode((directory / FILE).read_bytes(), type=Memory)
+        return msgspec.json.decode((directory / PROCESSES).read_bytes(), type=Memory)
     except (FileNotFoundError, msgspec.DecodeError):
         return Memory()
 
@@ -46,11 +46,11 @@ def remembering(directory: Path) -> Iterator[Memory]:
         fcntl.flock(lock, fcntl.LOCK_EX)
         memory = recall(directory)
         yield memory
-        unfinished = directory / f"{FILE}.new"
+        unfinished = directory / f"{PROCESSES}.new"
         try:
             unfinished.write_bytes(msgspec.json.format(msgspec.json.encode(memory), indent=2) + b"\n")
         except OSError as error:  # of a full disk it does not say where
             raise OSError(error.errno, error.strerror, str(unfinished)) from error
-        unfinished.replace(directory / FILE)
+        unfinished.replace(directory / PROCESSES)
     finally:
         os.close(lock)
