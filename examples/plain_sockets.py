@@ -24,6 +24,8 @@ def ask(seq, operation):
                     print(json.dumps([1, client, births[0], seq, seq, operation]), file=stream, flush=True)  # Command
                 elif message[0] == 2:  # Answer
                     return message[3]
+                elif message[0] == 104 and message[1] != "full":  # Rejected, for good
+                    raise SystemExit(message[2])
                 elif message[0] != 14:  # AnswerBundle: be patient. All others: this node does not lead
                     break
         time.sleep(0.01)

@@ -429,6 +429,9 @@ def test_a_client_on_plain_sockets_finds_the_next_leader(healed: LocalCluster, t
     healed.kill(healed.leader())
     done = subprocess.run([program, tmp_path / name], capture_output=True, text=True, timeout=WAIT_S, check=True)
     assert re.search(r"\D100\D", done.stdout), done.stdout
+    (tmp_path / name).write_text(text.replace('"bank"', '"kv"'))
+    done = subprocess.run([program, tmp_path / name], capture_output=True, text=True, timeout=WAIT_S, check=False)
+    assert "bank" in done.stderr, "it says why it is rejected"
 
 
 def test_a_leader_that_was_waited_for_is_in_what_is_shown(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
