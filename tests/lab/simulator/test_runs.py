@@ -137,6 +137,8 @@ def test_why_a_rule_is_needed(tmp_path: Path) -> None:
     assert "Prepare: Promise me round" in lines[0]
     assert "Accept: Vote for" in lines[0]
     assert "proposes another value" in end
+    slot, rnd = re.findall(r"\d+", end)[:2]
+    assert len(re.findall(rf"vote[sd] in slot {slot}, round {rnd}", lines[0])) >= 2, "one can count the majority"
     assert '"rule":"Phase 1 needs a majority."' in film.read_text()
 
 
