@@ -157,11 +157,12 @@ def replay(
     """Repeat one run of the swarm."""
     world = World(engine, application, int(nodes))
     screen = Screen(range(1, draw_plan(seed, world).nodes + 1), wanted(**only))
-    recorder = Recorder(f"seed {seed}") if film else None
     teller = _teller(screen) if is_told or any(only.values()) else None
-    trace = Trace(tail, click.echo if is_raw else None, teller, recorder)
+    trace = Trace(tail, click.echo if is_raw else None, teller)
     run = run_seed(seed, trace, world=world)
-    if film is not None and recorder is not None:
+    if film is not None:
+        recorder = Recorder(f"seed {seed}")
+        run_seed(seed, Trace(film=recorder), world=world)  # a run is either told or filmed
         film.write_text(recorder.film().page(), encoding="utf-8")
         click.echo(f"{film}: the run as a film. Open it in a browser.")
     if run.error and not is_raw:

@@ -200,3 +200,9 @@ def test_seeds_of_applications_that_take_no_series_draw_none() -> None:
     shares = {draw_plan(seed).habits.series_share for seed in range(20)}
     assert {0.0, 0.8} < shares
     assert {draw_plan(seed, World(application="kv")).habits.series_share for seed in range(20)} == {0.0}
+
+
+def test_a_run_is_told_and_filmed_in_one_call(tmp_path: Path) -> None:
+    told = CliRunner().invoke(cli, ["replay", "4711", "--only", "Prepare", "--film", str(tmp_path / "film.html")])
+    assert "Prepare: Promise me" in told.stdout
+    assert (tmp_path / "film.html").exists()
