@@ -21,6 +21,9 @@ from paxos_twisted.core.application import Application
 if TYPE_CHECKING:
     from paxos_twisted.apps.words import ClientSide
 
+WITH_PROGRAM: Final = ("bank", "kv", "chat", "auction")
+"""These have a client program of their own. All others share `paxosclient`."""
+
 
 class App:
     """An application. Each part is loaded when somebody needs it: a node needs no words."""
@@ -33,7 +36,9 @@ class App:
 
     def state_machine(self) -> Application:
         """A new one, without any state."""
-        made: Application = self._part("state_machine", Application)()
+        machine = self._part("state_machine", Application)
+        machine.name = self.name
+        made: Application = machine()
         return made
 
     def rules(self, *, fresh: bool = True) -> Rules[Any, Any]:
@@ -57,7 +62,7 @@ class App:
     @property
     def program(self) -> str:
         """What people type to be its clients."""
-        return f"{self.name}client" if self._module.startswith(__package__) else f"paxosclient {self.typed}"
+        return f"{self.name}client" if self.name in WITH_PROGRAM else f"paxosclient {self.typed}"
 
     @property
     def typed(self) -> str:
@@ -83,9 +88,10 @@ def _part(module: str, file: str, base: Any) -> type[Any] | None:
     return None
 
 
-APPLICATIONS: Final = {
-    name: App(name, f"paxos_twisted.apps.{name}", name) for name in ("bank", "kv", "chat", "auction")
-}
+_FOLDERS: Final = sorted(file.parent.name for file in Path(__file__).parent.glob("*/__init__.py"))
+
+APPLICATIONS: Final = {name: App(name, f"{__package__}.{name}", name) for name in (*WITH_PROGRAM, *_FOLDERS)}
+"""Each folder here is one."""
 
 
 def find(text: str, folder: Path = Path()) -> App | None:

@@ -125,7 +125,7 @@ LEADERLESS_HARMS: Final[Mapping[str, Harm]] = {
     "blink replica": HARMS["blink leader"],
     "restart replica": HARMS["restart leader"]._replace(weight=5),
     "cut off replica": HARMS["cut off leader"]._replace(weight=2),
-    **{name: HARMS[name] for name in ("lose disk", "change members", "wrong clock", "full disk", "next version")},
+    **{name: harm for name, harm in HARMS.items() if not name.endswith((LEADER, FOLLOWER))},
 }
 """The same where no node is more than another: any one takes the leader's place."""
 

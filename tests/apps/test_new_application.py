@@ -4,6 +4,8 @@
 """
 
 import re
+import shutil
+import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -92,3 +94,17 @@ def test_where_nothing_is_or_something_else(counter: App, tmp_path: Path, monkey
     (tmp_path / "half.py").write_text(code.replace("def apply", "def something"))
     with pytest.raises(ValueError, match=r"half.py is no application yet: .* apply"):
         find("half.py", tmp_path)
+
+
+@pytest.mark.integration
+def test_a_new_folder_among_ours_is_all_that_it_takes(counter: App, tmp_path: Path) -> None:
+    apps = shutil.copytree(PAGE.parents[1] / "paxos_twisted" / "apps", tmp_path / "apps")
+    (apps / "tally").mkdir()
+    shutil.copy(counter.place, apps / "tally" / "__init__.py")
+    program = f"""if True:
+        import paxos_twisted
+        paxos_twisted.__path__.insert(0, {str(tmp_path)!r})
+        from paxos_twisted.apps.registry import APPLICATIONS
+        print(APPLICATIONS["tally"].state_machine().name, APPLICATIONS["tally"].program, sep=": ")
+    """
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "tally: paxosclient tally\n"
