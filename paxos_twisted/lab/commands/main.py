@@ -39,7 +39,7 @@ PLACES: Final = {
     "application_shows": ("auction", "auction-steps", "chat", "chat-tests"),
     "judge": ("judge",),
     "page": ("page",),
-    "shows": ("course", "demo", "failover", "soak"),
+    "shows": ("course", "demo", "experiment", "failover", "soak"),
 }
 """Where the other commands are. They take longer to load than the nodes to start."""
 

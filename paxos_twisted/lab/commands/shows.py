@@ -1,7 +1,9 @@
-"""The stories of paxoscluster, each on a cluster of its own: demo, soak, failover, course."""
+"""The stories of paxoscluster, each on a cluster of its own: demo, soak, failover, course, and one's own."""
 
 import contextlib
+import inspect
 import os
+import runpy
 import shutil
 import sys
 from collections.abc import Iterator
@@ -155,6 +157,25 @@ def course(**options: Any) -> None:
     options["f"] = COURSE_NODES // 2
     title = "The situations of the EPaxos course"
     tell("course", title, course_story, more=COURSE_CONFIG, engine="epaxos", application="kv", **options)
+
+
+@click.command()
+@click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.option("--engine", type=click.Choice(list(ENGINES)), default="multipaxos", show_default=True)
+@application_option
+@world_option
+@inventory_option
+@story_options
+def experiment(file: Path, **options: Any) -> None:
+    """Run an experiment of your own.
+
+    FILE is a Python file with a function of the same name: `async def twice(play)` in twice.py. docs/architecture.md
+    has an example.
+    """
+    story = runpy.run_path(str(file)).get(file.stem)
+    if not inspect.iscoroutinefunction(story):
+        raise click.UsageError(f"{file} needs a function: async def {file.stem}(play)")
+    tell("experiment", file.stem, story, **options)
 
 
 @contextlib.contextmanager
