@@ -85,6 +85,7 @@ def model_of(paths: Sequence[Path | str]) -> str:
             return name
         raise HistoryError(
             f"{path}:1: no model knows the operation {op[:200].decode()}{nearly}; there are {', '.join(APPLICATIONS)}"
+            ". For an application of your own, say --model FILE.py"
         )
     return "bank"
 

@@ -43,7 +43,7 @@ NAME: Final = "%Y-%m-%dT%H%M%SZ"
 @options
 @click.pass_obj
 def archive(settings: Settings, /, folder: Path, keep: int | None, verify: bool, **given: Any) -> None:
-    """Write every command of a running cluster to FOLDER, until ctrl-C.
+    """Write every command of a cluster to FOLDER, until ctrl-C.
 
     It begins with a backup, and makes a new one each day. `paxosctl restore` makes a new cluster of it, as it was at
     any moment. Clients notice nothing.

@@ -120,4 +120,5 @@ def make(
         fail(f"{error.filename}: {error.strerror}")
     except IdentityError as error:
         fail(str(error))
-    click.echo(f"{out}: {count} nodes; {out.parent / FOLDER} holds how they prove who they are")
+    click.echo(f"{out}: {count} nodes; their certificates are in {out.parent / FOLDER}")
+    click.echo(f"Now start each node, with its id: paxosnode --config {out} --node-id 1 --first-start", err=True)

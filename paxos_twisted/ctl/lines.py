@@ -48,7 +48,7 @@ class _Read(msgspec.Struct, forbid_unknown_fields=True):
 @options
 @click.pass_obj
 def export(settings: Settings, /, file: Path, until: Point | None, **given: Any) -> None:
-    """Print what a backup or an archive holds, a line of JSON for each row.
+    """Print a backup or an archive as JSON, a line for each row.
 
     \b
       paxosctl export shop.backup > shop.jsonl

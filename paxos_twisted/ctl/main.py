@@ -209,7 +209,7 @@ def events(settings: Settings, /, **given: Any) -> None:
 @options
 @click.pass_obj
 def watch(settings: Settings, /, only: str, node: str, slot: str, client: str, **given: Any) -> None:
-    """Show the messages and decisions of all nodes as they happen.
+    """Show the messages and decisions of all nodes, live.
 
     Heartbeats are left out. Kill the leader meanwhile, and see what follows. Ctrl-C ends it.
     """

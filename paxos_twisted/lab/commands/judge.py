@@ -78,7 +78,7 @@ def judge(
     """Judge programs that speak the protocol of Maelstrom.
 
     Each PROGRAM is started as several nodes. Clients, network and faults come from here. There is a point for each
-    trial that the nodes stand. docs/history.md explains it.
+    trial that the nodes pass. docs/history.md explains it.
     """
     seed = secrets.randbelow(2**31) if seed is None else seed
     out = Console(markup=False, highlight=False, soft_wrap=True, quiet=output == "json")

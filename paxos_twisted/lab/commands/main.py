@@ -73,6 +73,14 @@ def cli() -> None:
       paxoscluster page                   watch it in a browser, and use it
       bankclient                          use it, from another terminal
       paxoscluster kill leader            ... and break it
+
+    \b
+    The other programs:
+      bankclient, kvclient, chatclient, auctionclient    use an application
+      paxosclient    use an application of your own
+      paxosctl       inspect and control any cluster
+      paxosnode      run one node, on a machine of your own
+      paxossim       simulate clusters, in virtual time
     """
 
 
@@ -258,6 +266,7 @@ def kill(nodes: tuple[str, ...], directory: Path) -> None:
     """Kill nodes with kill -9, like a crash."""
     cluster = LocalCluster(directory)
     _said("killed", cluster.kill(*_meant(cluster, nodes)))
+    _say_how_to_undo("restart", directory)
 
 
 @cli.command()
@@ -267,6 +276,7 @@ def freeze(nodes: tuple[str, ...], directory: Path) -> None:
     """Stop nodes without closing their connections. `thaw` ends it."""
     cluster = LocalCluster(directory)
     _said("frozen", cluster.freeze(*_meant(cluster, nodes)))
+    _say_how_to_undo("thaw", directory)
 
 
 @cli.command()
@@ -337,6 +347,7 @@ def down(directory: Path) -> None:
         _said("stopped", [node for node in hit if node not in late])
     if late:
         _said("killed, because they did not stop:", late)
+    _say_how_to_undo("up", directory)
 
 
 # Inside.
@@ -371,6 +382,13 @@ def _said(what: str, nodes: list[NodeId]) -> None:
     if not nodes:
         fail(f"no node was {what}", EXIT_FAILED)
     click.echo(f"{what}: node{'s' * (len(nodes) > 1)} {_listed(nodes)}")
+
+
+def _say_how_to_undo(command: str, directory: Path) -> None:
+    """Only to people: a script or a bench that kills a node needs no advice."""
+    if sys.stderr.isatty():
+        where = "" if directory == Path(LOCAL_DIRECTORY) else f" --dir {directory}"
+        click.echo(f"To undo this: paxoscluster {command}{where}", err=True)
 
 
 def _listed(nodes: list[NodeId]) -> str:

@@ -30,7 +30,7 @@ PORT: Final = 7090
 @click.option("--port", type=click.IntRange(0, 65_535), default=PORT, show_default=True, help="0: any free one.")
 @directory_option
 def page(folders: tuple[Path, ...], port: int, directory: Path) -> None:
-    """Serve a page on which one watches the cluster of this machine, breaks it, uses its bank, and learns.
+    """Watch, use and break the cluster in a browser.
 
     The lessons, and a game against the engine, need no cluster.
     """

@@ -81,7 +81,13 @@ Exit codes:
 )
 @click.pass_context
 def cli(context: click.Context, own: Path | None) -> None:
-    """Simulate whole clusters in one process, on virtual time."""
+    """Simulate whole clusters in one process, in virtual time.
+
+    \b
+      paxossim swarm --seeds 10           try ten random clusters
+      paxossim replay 7 --trace           read what happens in one of them
+      paxossim mutants any-vrnd           break a rule, and see the harm
+    """
     if own is None:
         if context.invoked_subcommand is None:
             raise click.exceptions.NoArgsIsHelpError(context)
@@ -125,13 +131,15 @@ def swarm(seeds: int, start: int, jobs: int, failures: int, engine: str, applica
     def on_run(run: Run, summary: Summary) -> None:
         nonlocal shown
         if run.error:
-            click.echo(_failure(run, world))
+            click.echo(f"seed {run.seed} FAILED: {run.error}\n    replay it: {_replay(run.seed, world)}")
         elif summary.seconds - shown >= 10:
             shown = summary.seconds
             click.echo(summary.text(), err=True)
 
     summary = run_swarm(range(start, start + seeds), jobs, on_run, failures, world)
     click.echo(summary.text())
+    if not summary.failures:
+        click.echo(f"To read one of these runs: {_replay(start, world)}", err=True)
     sys.exit(FAILED if summary.failures else 0)
 
 
@@ -326,10 +334,11 @@ def _teller(screen: Screen) -> Callable[[Line], None]:
     return lambda line: screen.show((line,))
 
 
-def _failure(run: Run, world: World) -> str:
+def _replay(seed: int, world: World) -> str:
+    """The command that tells a run."""
     own = click.get_current_context().find_root().params["own"]
     program = "paxossim" if own is None else f"paxossim --with {own}"
-    return f"seed {run.seed} FAILED: {run.error}\n    replay it: {program} replay {run.seed}{world.options()} --trace"
+    return f"{program} replay {seed}{world.options()} --trace"
 
 
 @standard_streams()
