@@ -148,7 +148,7 @@ def _print_service(bench: Bench, console: Console, answered: int) -> None:
     rate = answered / bench.seconds if bench.seconds else 0.0
     facts.add_row("throughput", f"{rate:,.0f} per second, in {bench.seconds:.2f} s")
     rejected = sum(client.rejected for client in bench.clients)
-    facts.add_row("answers", f"{answered:,}; {bench.side.server} said no to {rejected:,} of them")
+    facts.add_row("answers", f"{answered:,}; {rejected:,} of them rejected by {bench.side.server}")
     refused = sum(client.refused for client in bench.clients)
     unknown = sum(client.unknown for client in bench.clients)
     unanswered = bench.total - bench.ended
