@@ -103,6 +103,8 @@ class Missing:
             return
         other = self.gossip.who_has(*here, replica.failure_detector.connected() - {replica.node})
         if not self.gone and other is not None and self.gossip.can_tell(other, *here):
+            if collected.replica == replica.me:  # or we would go on asking those who have forgotten it for their votes
+                replica.owner.proposals.pop(collected.slot, None)
             self.watch.catch_up.on_forgotten(collected.sender)
             self.look_soon()
             return

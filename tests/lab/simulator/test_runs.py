@@ -56,6 +56,11 @@ def test_a_small_swarm_of_each_world_is_clean(world: World) -> None:
     assert line == simulated.recorded("worlds.txt")[simulated.name_of(world)], "if it is wanted: make golden"
 
 
+def test_an_owner_learns_its_own_decision_after_its_voters_have_forgotten_it() -> None:
+    """Others have recovered the instance. Only replicas that the owner does not ask for votes can still tell it."""
+    assert not run_seed(1612, world=World("epaxos")).error
+
+
 def test_plans_reach_the_corners() -> None:
     plans = [draw_plan(seed) for seed in range(300)]
     assert {plan.nodes for plan in plans} == {3, 5, 7}
