@@ -137,7 +137,12 @@ class Users:
         Raises:
             Stranger: there is no such user, or the certificate was taken back.
         """
-        if who is None or who.kind == NODE:
+        if who is None:
+            return 0
+        if who.kind == NODE:
+            gone = self.table.get(self._numbers.get(f"{NODE}-{who.name}", -1))
+            if gone is not None and who.issued_ms <= gone.since_ms:
+                raise Stranger(f"this certificate of {who} was taken back; for a new one, {RENEW}")
             return 0
         number = 0 if who.name == OPERATOR else self._numbers.get(who.name, -1)
         user = self.table.get(number)
@@ -196,12 +201,14 @@ class Users:
                 row = replace(known, rights=rights, since_ms=max(known.since_ms, change.time_ms))
             self.table.writable(number)[number] = row
             return "done"
-        if change.kind != "set":
+        is_node = change.kind == "log-out" and name.startswith(f"{NODE}-")  # its row is that of a removed user
+        if change.kind != "set" and not is_node:
             return "done" if known is not None and change.kind == "remove" else "unknown"
         new = max(self._numbers.values(), default=0) + 1
         if new == NUMBERS or (known is None and len(self.table) >= USERS_MAX):
             return "full"
-        self.table.writable(new)[new] = User(name, change.rights, 0 if known is None else known.since_ms)
+        since_ms = max(0 if known is None else known.since_ms, change.time_ms if is_node else 0)
+        self.table.writable(new)[new] = User(name, None if is_node else change.rights, since_ms)
         if known is not None:  # only now, so that the highest number is always there
             self.table.pop(number)
         self._numbers[name] = new

@@ -72,6 +72,7 @@ def users(
                                        what she may have in the application's state. Default: half of it
       paxosctl users log-out ann       end her connections, and all that lets her in
       paxosctl users remove ann        … and never let her in again
+      paxosctl users log-out node-4    take back the certificate of a node that is no member any more
 
     Each user needs a certificate (paxosctl certs make ann), a password or a token. The operator, who has made the
     cluster, may do everything.

@@ -1,6 +1,7 @@
 """What an operator may order a running node to do: POST /admin/…"""
 
 import random
+import re
 import secrets
 import time
 from collections.abc import Callable, Sequence
@@ -225,7 +226,7 @@ class Orders:
             ValueError: the change makes no sense.
         """
         parts = self._running({})
-        change = _change_of(order, parts.date) if order else None
+        change = _change_of(order, parts.date, self._config.members) if order else None
         driver = parts.driver
         if not driver.takes_commands:
             raise Refusal(f"node {driver.node} takes no commands{_whoever(driver.leader)}")
@@ -302,12 +303,15 @@ class _Wish(msgspec.Struct, forbid_unknown_fields=True):
     bytes_max: Annotated[int, Meta(ge=0, lt=1 << 53)] = 0
 
 
-def _change_of(order: dict[str, Any], date: AgreedTime) -> UserChange:
+def _change_of(order: dict[str, Any], date: AgreedTime, members: Sequence[NodeId]) -> UserChange:
     try:
         wish = msgspec.convert(order, _Wish)
     except msgspec.ValidationError as error:
         raise ValueError(f"users: {error}") from error
-    if not USER_NAMES.fullmatch(wish.name):
+    if wish.kind == "log-out" and (node := re.fullmatch("node-([1-9][0-9]{0,2})", wish.name)):
+        if int(node[1]) in members:
+            raise ValueError(f"node {node[1]} is a member; first type: paxosctl members replace {node[1]} NEW")
+    elif not USER_NAMES.fullmatch(wish.name):
         raise ValueError(f"a user cannot be called {wish.name!r}; use small letters and digits")
     if not date.is_known:
         raise Refusal("the node has just started, and does not know yet what date it is")

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 from cluster_tools import run, succeed
 
+from paxos_twisted.authority import issue
 from paxos_twisted.config.certificates import make_certificates
 from paxos_twisted.core.users import digest_of
 from paxos_twisted.identity import Identity, with_token
@@ -170,6 +171,19 @@ def test_a_user_may_do_what_the_operator_allows(cluster: LocalCluster) -> None:
     assert "this is no password or token of ann" in run(*pay, env=with_token).stderr
     ctl("users", "remove", "ann")
     assert "ann" not in ctl("users")
+
+
+def test_the_certificate_of_a_node_that_is_no_member_is_taken_back(cluster: LocalCluster) -> None:
+    issue(cluster.config.certs, "local", {4: []})
+    thief = {"PAXOS_IDENTITY": str(cluster.config.certs / "node-4.crt")}
+    users = "paxosctl", "-c", cluster.config_path, "users"
+    assert run(*users, env=thief).returncode == 0
+    assert "node 2 is a member" in run(*users, "log-out", "node-2").stderr
+    succeed(*users, "log-out", "node-4")
+    for words in users, ("bankclient", "-c", cluster.config_path, "withdraw", 17, 1):
+        assert "this certificate of node 4 was taken back" in run(*words, env=thief).stderr
+    issue(cluster.config.certs, "local", {4: []}, anew=True)
+    assert run(*users, env=thief).returncode == 0, "the number may be used again"
 
 
 def test_new_certificates_for_all_while_the_cluster_runs(cluster: LocalCluster) -> None:
