@@ -117,6 +117,7 @@ class SimDisk:
         self._queue: list[Write] = []
         self._running: Commit | None = None
         self._told_full = False
+        self._foreign = 0
         self._places = 0
         self._planner: Planner | None = None
         self._first = 1  # number of the oldest row that is kept
@@ -350,9 +351,8 @@ class SimDisk:
 
     def replace_by_foreign(self) -> None:
         """Somebody puts the data directory in that this node has in another cluster of the same name."""
-        identity = f"foreign {self.node}"
-        if self.image is not None and self.image.identity == identity:
-            identity += " again"  # two directories never have one name
+        identity = f"foreign {self.node}" + " again" * self._foreign  # two directories never have one name
+        self._foreign += 1
         self.format(identity)
         assert self.image is not None
         standing = Standing(
