@@ -462,7 +462,7 @@ def test_a_detached_cluster_runs_by_itself_until_it_is_taken_down(tmp_path: Path
         other = run("paxoscluster", "up", "--detach", "-f", 2, "--dir", folder)
         assert other.returncode == 1
         assert "a cluster of 3 nodes" in other.stderr
-        assert f"say --dir {folder.with_name('bank')}" in other.stderr
+        assert "name a new folder with --dir" in other.stderr
         before = cluster.process(NodeId(2))
         assert "node 2 runs again" in succeed("paxoscluster", "restart", 2, "--dir", folder)
         assert cluster.process(NodeId(2)) != before
