@@ -600,10 +600,11 @@ class Cluster:
         return self.invariants.is_level(self.live())
 
     def _have_been_told(self) -> bool:
-        """No node waits for ever, and nobody knows why. A copy that was let in waits for all members, so also for one
-        that is lost."""
+        """No node waits for ever, and nobody knows why. A copy of a member's directory waits for all members, so also
+        for one that is lost, and says so."""
         lost = self.banned.intersection(self.members)
-        excused = {node for node in lost if len(lost) > 1 and self.nodes[node].epoch == len(self.seals) > 0}
+        copies = {node for node in lost if self.disk(node).image is not None and self.disk(node).standing().is_member}
+        excused = {node for node in copies if len(lost) > 1 and self.nodes[node].epoch == len(self.seals)}
         drivers = [self.nodes[node].driver for node in self.banned - excused]
         return not any(driver is not None and driver.participation.part is Part.ASKING for driver in drivers)
 
