@@ -30,7 +30,7 @@
         name: cluster
         tasks_from: nodes
       vars:
-        renew_all: "{{ not ansible_check_mode }}"
+        cluster_renew_all: "{{ not ansible_check_mode }}"
 
 - name: Begin a load
   hosts: clients

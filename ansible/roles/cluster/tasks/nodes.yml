@@ -42,7 +42,7 @@
   ansible.builtin.command:
     argv: >-
       {{ [ansible_playbook_python, '-m', 'paxos_twisted.authority', cluster_certs, cluster_name] + cluster_hosts_named
-         + (['--anew'] if renew_all | default(false) else []) }}
+         + (['--anew'] if cluster_renew_all | default(false) else []) }}
   vars:
     cluster_hosts_named: >-
       {{ cluster_nodes_known | map(attribute='id') | zip(cluster_nodes_known | map(attribute='address')
