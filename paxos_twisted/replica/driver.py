@@ -178,6 +178,7 @@ class Driver:
         self._meter = meter
         self._clock = clock
         self._time = time if time is not None and (time.stamps or time.has_deadlines) else None
+        self._date = None if time is None else time.date  # changes of users need it, whatever the application is
         self._stamp = time.stamp if time is not None and time.stamps else None
         self._due = time.due if time is not None and time.has_deadlines else None
         self._feeds = feeds
@@ -315,7 +316,7 @@ class Driver:
             self.has_room = has_room
             self._progress_ms = now_ms
             digest = self.digest
-            date_ms = 0 if self._time is None else self._time.date.own_ms
+            date_ms = 0 if self._date is None else self._date.own_ms
             progress = Progress(
                 self.node, self.writes.durable_record, digest.slot, digest.digest, digest.coverage, has_room, date_ms
             )
@@ -483,8 +484,8 @@ class Driver:
         self._hear_date(progress)
 
     def _hear_date(self, progress: Progress) -> None:
-        if self._time is not None and progress.date_ms:
-            self._time.date.hear(progress.sender, progress.date_ms)
+        if self._date is not None and progress.date_ms:
+            self._date.hear(progress.sender, progress.date_ms)
 
     def _on_slow_down(self, _: SlowDown) -> None:
         self.intake.slow_down(SLOW_MS)
