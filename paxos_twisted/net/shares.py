@@ -1,7 +1,7 @@
 """Fair shares: while several users ask, the one who asks for most has the cluster for less than half of the time.
 
 To be first in line is not enough for the others. They would still wait for all that is being decided. So that user gets
-one portion at a time, and then a pause, in which the others are as fast as they are alone:
+one portion at a time, and then a pause, in which the others have the cluster to themselves:
 
     greedy user   [ portion ]  pause       [ portion ]  pause       [ portion ]
     others          ask───────ask──ask──ask──ask───────ask──ask──ask──ask──────
