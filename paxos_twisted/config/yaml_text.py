@@ -5,7 +5,7 @@ Not accepted: two equal keys in one mapping (the parser would take the last one)
 """
 
 import re
-from typing import Final
+from typing import Any, Final
 
 import yaml
 
@@ -34,7 +34,7 @@ class YamlError(Exception):
 class _Loader(yaml.SafeLoader):
     """Knows null, booleans and numbers, and takes all else for text."""
 
-    def compose_node(self, parent: yaml.Node | None, index: int) -> yaml.Node | None:
+    def compose_node(self, parent: Any, index: Any) -> Any:
         if self.check_event(yaml.AliasEvent):  # a few of them can make a huge document, or an endless one
             mark = self.peek_event().start_mark  # type: ignore[no-untyped-call]
             raise yaml.MarkedYAMLError(problem="an alias (*name) is not allowed here", problem_mark=mark)
