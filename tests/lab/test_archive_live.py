@@ -18,6 +18,7 @@ from paxos_twisted.types import NodeId
 @pytest.mark.parametrize("engine", ["multipaxos", "epaxos"])
 def test_an_archive_goes_on_whatever_is_restarted(tmp_path: Path, engine: str) -> None:
     folder = tmp_path / "archive"
+    has_gap = engine == "epaxos"  # each process of EPaxos counts slots in its own way
 
     def balance(until: Point | None = None) -> int:
         state = Replay(read_archive(folder, until)).state
@@ -34,6 +35,12 @@ def test_an_archive_goes_on_whatever_is_restarted(tmp_path: Path, engine: str) -
         def archived(expected: int) -> None:
             cluster.until(lambda: balance() == expected, 30, f"{expected} is not archived")
 
+        def hear() -> str:
+            try:
+                return first.communicate(timeout=0.1)[0]
+            except subprocess.TimeoutExpired as running:
+                return (running.stdout or b"").decode()
+
         cluster.start()
         cluster.wait_ready()
         first = start("paxosctl", "archive", folder, env=env)
@@ -47,6 +54,8 @@ def test_an_archive_goes_on_whatever_is_restarted(tmp_path: Path, engine: str) -
                 cluster.wait_ready()
             deposit(200)
             archived(200)
+            if has_gap:  # it is told a moment after the new backup is there
+                cluster.until(lambda: "is missing" in hear(), 30, "the gap is not told")
         finally:
             first.terminate()
             told, _ = first.communicate(timeout=30)
@@ -58,9 +67,8 @@ def test_an_archive_goes_on_whatever_is_restarted(tmp_path: Path, engine: str) -
             second.kill()
             more, _ = second.communicate()
         assert balance(Point(None, last.date_ms)) == 100
-        succeed("paxosctl", "archive", folder, "--verify")
-        # Nodes of EPaxos count alike only in themselves.
-        assert (engine == "epaxos") is ("is missing" in told + more), told + more
+        assert has_gap is ("is missing" in told + more), told + more
+        assert has_gap is ("is missing" in succeed("paxosctl", "archive", folder, "--verify"))
 
 
 @pytest.mark.parametrize("engine", ["multipaxos", "epaxos", "primary-backup"])
