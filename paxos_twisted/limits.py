@@ -231,6 +231,13 @@ it, may have taken what was there when it was begun."""
 DISK_FULL_BYTES: Final = 8 * 1024 * 1024
 """With less space nothing is written any more: SQLite's own files must still be able to grow a little."""
 
+BALLAST_BYTES: Final = 24 * 1024 * 1024
+"""A node holds this much of its disk in an empty file. When another program takes all the rest, the log goes on in
+this space: some 50,000 deletes and orders that come one by one."""
+
+BALLAST_STEP_BYTES: Final = 256 * 1024
+"""The ballast goes in these steps, each when the log needs it: the other program takes what is left of a step."""
+
 TRUNCATE_BYTES: Final = 1024 * 1024
 """The same in bytes; a row is at most `Limits.run_bytes`, so a portion is less than twice this."""
 
@@ -340,6 +347,7 @@ assert NODE_ID_MAX < ROUND_STRIDE
 assert LIMITS.writes_queued_bytes > COMMIT_BYTES_MAX
 assert COMMIT_BYTES_MAX < DISK_FULL_BYTES
 assert DISK_FULL_BYTES < SNAPSHOT_ROOM_BYTES < DISK_RESERVE_BYTES
+assert DISK_FULL_BYTES < BALLAST_BYTES < DISK_RESERVE_BYTES
 assert LIMITS.writes_queued_bytes // 4 + DISK_FULL_BYTES < DISK_RESERVE_BYTES
 assert HANDSHAKE_BYTES_MAX < CLIENT_FRAME_BYTES_MAX < CLIENT_BUFFER_BYTES_MAX
 assert LIMITS.frame_bytes < PEER_BUFFER_BYTES_MAX

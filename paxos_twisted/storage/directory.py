@@ -6,6 +6,7 @@ import secrets
 import sqlite3
 import sys
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -15,6 +16,7 @@ from paxos_twisted.core.records import SnapshotTaken
 from paxos_twisted.core.replicated import ReplicatedState, digest_of, pieces_of
 from paxos_twisted.core.standing import Standing
 from paxos_twisted.formats import NEWEST
+from paxos_twisted.limits import BALLAST_BYTES, BALLAST_STEP_BYTES
 from paxos_twisted.storage import database
 from paxos_twisted.storage.errors import RotError, StorageCorrupt, StoreLocked, StoreNotEmpty
 from paxos_twisted.storage.seal import Last, Seal, seal_about
@@ -23,6 +25,7 @@ from paxos_twisted.types import NodeId
 DATABASE = "node.db"
 WAL = "node.db-wal"
 LOCK = "lock"
+BALLAST = "ballast"
 
 FILE_GENERATION = 0x8008_7601
 """The ioctl that tells how often Linux has used the number of a file for another one (FS_IOC_GETVERSION)."""
@@ -180,9 +183,24 @@ def owner_of(path: Path) -> str | None:
 
 
 def free_bytes_at(path: Path) -> int:
-    """Bytes that an unprivileged process may still write to the file system of `path`."""
+    """Bytes that an unprivileged node may still write to its data directory. Its ballast counts as free."""
     space = os.statvfs(path)
-    return space.f_bavail * space.f_frsize
+    return space.f_bavail * space.f_frsize + size_of(path / BALLAST)
+
+
+def take_ballast(path: Path) -> None:
+    """Hold BALLAST_BYTES of the disk, so that no other program can take them. A node also runs without."""
+    if size_of(path / BALLAST) < BALLAST_BYTES:
+        with suppress(OSError), (path / BALLAST).open("ab") as file:
+            os.posix_fallocate(file.fileno(), 0, BALLAST_BYTES)
+
+
+def shed_ballast(path: Path) -> bool:
+    """Give one step of the ballast back to the disk. False: none is left, or the disk refuses."""
+    size = size_of(path / BALLAST)
+    with suppress(OSError):
+        os.truncate(path / BALLAST, max(size - BALLAST_STEP_BYTES, 0))
+    return size_of(path / BALLAST) < size
 
 
 def size_of(path: Path) -> int:

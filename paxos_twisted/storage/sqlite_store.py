@@ -31,8 +31,10 @@ from paxos_twisted.storage.directory import (
     free_bytes_at,
     is_full,
     place_of,
+    shed_ballast,
     size_of,
     sync_directory,
+    take_ballast,
 )
 from paxos_twisted.storage.errors import StoreMissing, StoreOverflow
 from paxos_twisted.storage.examine import check_terms, examine, open_log
@@ -375,8 +377,10 @@ class SqliteStore:
 
     def _until_done(self, operation: Callable[[], None]) -> bool:
         """Do something on the disk, as often as it takes while there is no space; False: given up on closing."""
+        is_first = True
         while True:
-            if self._has_space():
+            if self._has_space(may_take=is_first):
+                is_first = False  # else a quota, which free space does not show, would shed and take ballast for ever
                 try:
                     operation()
                 except (sqlite3.Error, OSError) as error:
@@ -386,6 +390,8 @@ class SqliteStore:
                     self._space_checked = float("-inf")
                     if self._connection.in_transaction:
                         self._connection.rollback()
+                    if shed_ballast(self.path):
+                        continue
                 else:
                     if self.is_full:
                         self._say_full(False)
@@ -396,13 +402,16 @@ class SqliteStore:
                 return False
             self._pause()
 
-    def _has_space(self) -> bool:
+    def _has_space(self, *, may_take: bool) -> bool:
+        """Whether to try a write. `may_take`: where there is much space, the ballast is made whole."""
         now, metrics = monotonic(), self.metrics
         is_recent = now - self._space_checked < self._space_check_s
         if not self.is_full and is_recent and metrics.bytes_written - self._bytes_checked < COMMIT_BYTES_MAX:
             return True
         self._space_checked, self._bytes_checked = now, metrics.bytes_written
         self._measure()
+        if may_take and metrics.free_bytes >= DISK_RESERVE_BYTES:
+            take_ballast(self.path)
         return self.room_bytes >= self._reserve_bytes
 
     def _measure(self) -> None:

@@ -4,6 +4,8 @@ import shutil
 import sqlite3
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from threading import Event
 from typing import Any
@@ -25,8 +27,8 @@ from stores import (
 
 from paxos_twisted.core.records import Promised, Reached, Record, SnapshotPiece, Truncated
 from paxos_twisted.formats import NEWEST
-from paxos_twisted.limits import LIMITS, PIECE_READS_MAX
-from paxos_twisted.storage.directory import DATABASE, Lock, create, owner_of, place_of
+from paxos_twisted.limits import BALLAST_BYTES, DISK_FULL_BYTES, DISK_RESERVE_BYTES, LIMITS, PIECE_READS_MAX
+from paxos_twisted.storage.directory import BALLAST, DATABASE, Lock, create, owner_of, place_of, size_of
 from paxos_twisted.storage.errors import StoreForeign, StoreLocked, StoreMissing, StoreNotEmpty, StoreOverflow
 from paxos_twisted.storage.metrics import COMMIT_BUCKETS_S, StoreMetrics
 from paxos_twisted.storage.seal import About, seal_about
@@ -123,7 +125,7 @@ def test_a_close_writes_what_was_submitted(tmp_path: Path) -> None:
     assert recovered_from(tmp_path).last_seq == 50
     store.submit(voted(500))  # nothing happens
     assert recovered_from(tmp_path).last_seq == 50
-    assert sorted(entry.name for entry in tmp_path.iterdir()) == ["lock", "node.db"]
+    assert sorted(entry.name for entry in tmp_path.iterdir()) == ["ballast", "lock", "node.db"]
 
 
 def test_a_store_that_was_never_started_closes(tmp_path: Path) -> None:
@@ -146,7 +148,7 @@ def test_a_first_start_is_explicit_and_happens_once(tmp_path: Path) -> None:
     assert closed.wait(WAIT_S)
     identity = create(tmp_path / "new" / "data", CLUSTER, NODE)
     assert recovered_from(tmp_path / "new" / "data").identity == identity
-    with pytest.raises(StoreNotEmpty, match=r"is not empty \(it holds lock, node.db\)"):
+    with pytest.raises(StoreNotEmpty, match=r"is not empty \(it holds ballast, lock, node.db\)"):
         create(tmp_path / "new" / "data", CLUSTER, NODE)
     assert identity != create(tmp_path / "other", CLUSTER, NODE)
 
@@ -276,6 +278,36 @@ def test_too_little_free_space_counts_as_full_before_anything_is_written(tmp_pat
     assert store.full.get(timeout=WAIT_S) is False
     assert store.store.metrics.free_bytes == 1000
     store.close()
+
+
+@pytest.fixture
+def small_disk(tmp_path: Path) -> Iterator[Path]:
+    """A file system of its own, a little larger than what a node wants to be free."""
+    mount = ["mount", "-t", "tmpfs", "-o", f"size={DISK_RESERVE_BYTES + 32 * 2**20}", "tmpfs", str(tmp_path)]
+    if not shutil.which("mount") or subprocess.run(mount, capture_output=True, check=False).returncode:
+        pytest.skip("no file system can be mounted here")
+    yield tmp_path
+    subprocess.run(["umount", "--lazy", tmp_path], check=True)
+
+
+def test_the_log_goes_on_when_another_program_takes_all_space_again_and_again(small_disk: Path) -> None:
+    data = small_disk / "data"
+    store = new_store(data, reserve_bytes=DISK_FULL_BYTES, space_check_s=0.0)
+    store.write(voted(0))
+    records = [voted(slot, size=50_000) for slot in range(10, 2000, 10)]
+    with (small_disk / "greedy").open("wb", buffering=0) as greedy:
+        for record in records:
+            with suppress(OSError):
+                while greedy.write(bytes(2**20)):
+                    pass
+            store.write(record)
+    assert store.full.empty()
+    assert size_of(data / BALLAST) < BALLAST_BYTES
+    (small_disk / "greedy").unlink()
+    store.write(voted(2000))
+    assert size_of(data / BALLAST) == BALLAST_BYTES
+    store.close()
+    assert recovered_from(data).records == [voted(0), *records, voted(2000)]
 
 
 def test_free_space_is_not_looked_at_for_each_commit(tmp_path: Path) -> None:

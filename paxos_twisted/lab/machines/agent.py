@@ -25,7 +25,7 @@ NO_RESTART: Final = Path(f"/run/systemd/system/{UNIT}.d/crash-test.conf")
 """While this is there, systemd does not start a node that has died: else it would be back before anybody noticed."""
 TABLE: Final = "paxos_crash_test"
 DATA: Final = Path("/var/lib/paxosnode")
-BALLAST: Final = DATA / "crash-test-ballast"
+FILLER: Final = DATA / "crash-test-filler"
 DATA_MB_MAX: Final = 4096
 """A larger disk is not filled: that would be somebody's system disk."""
 
@@ -134,9 +134,17 @@ def rules(ways: Sequence[str], ports: Sequence[int], lost: int) -> str:
 
 
 def fill_disk() -> None:
-    """Take all that is left, in pieces that get smaller."""
-    taken, piece = 0, shutil.disk_usage(DATA).free
-    with BALLAST.open("wb") as file:
+    """Take all that is left, and also what the node holds back for such a day."""
+    _take_the_rest()
+    for ballast in DATA.rglob("ballast"):
+        ballast.unlink()
+    _take_the_rest()
+
+
+def _take_the_rest() -> None:
+    piece = shutil.disk_usage(DATA).free
+    with FILLER.open("ab") as file:
+        taken = file.tell()
         while piece >= 1024:
             try:
                 os.posix_fallocate(file.fileno(), taken, piece)
@@ -157,7 +165,7 @@ def wait_gone(kind: str) -> None:
 def mend() -> None:
     """Undo whatever was done."""
     run("nft", "delete", "table", "inet", TABLE, check=False)
-    BALLAST.unlink(missing_ok=True)
+    FILLER.unlink(missing_ok=True)
     run("systemctl", "kill", "--signal=CONT", UNIT, check=False)
     run("systemctl", "start", "--no-block", UNIT, check=False)
 
