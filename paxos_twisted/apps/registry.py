@@ -24,6 +24,9 @@ if TYPE_CHECKING:
 WITH_PROGRAM: Final = ("bank", "kv", "chat", "auction")
 """These have a client program of their own. All others share `paxosclient`."""
 
+ENTRY_POINTS: Final = "paxos_twisted.applications"
+"""In this group an installed package gives a name to the module of its application."""
+
 
 class App:
     """An application. Each part is loaded when somebody needs it: a node needs no words."""
@@ -94,23 +97,34 @@ APPLICATIONS: Final = {name: App(name, f"{__package__}.{name}", name) for name i
 """Each folder here is one."""
 
 
+def _announced(name: str) -> str | None:
+    """The module that an entry point of this name stands for."""
+    from importlib.metadata import entry_points  # noqa: PLC0415 - it loads slowly, and few need it
+
+    return next((point.module for point in entry_points(group=ENTRY_POINTS, name=name)), None)
+
+
 def find(text: str, folder: Path = Path()) -> App | None:
-    """An application by its name; by that of an installed module; or by the path of a Python file or folder, which
-    begins in `folder`. It is in `APPLICATIONS` afterwards. None: there is no such application.
+    """An application by its name; by that of an entry point in `ENTRY_POINTS`, or of an installed module; or by the
+    path of a Python file or folder, which begins in `folder`. It is in `APPLICATIONS` afterwards. None: there is no
+    such application.
 
     Raises:
         ValueError: nothing is at this path, or no application.
     """
     if text in APPLICATIONS:
         return APPLICATIONS[text]
-    module = place = text
+    name = module = place = text
     if "/" in text or text.endswith(".py"):
         path = (folder / text).resolve()
-        module, place = path.stem, str(path)
+        name = module = path.stem
+        place = str(path)
         if not path.exists():
             raise ValueError(f"there is no {path}")
         if str(path.parent) not in sys.path:
             sys.path.append(str(path.parent))
+    elif announced := _announced(text):
+        module = announced
     elif not text.isidentifier() or find_spec(text) is None:
         return None
     file = import_module(module).__file__
@@ -120,7 +134,7 @@ def find(text: str, folder: Path = Path()) -> App | None:
     if machine is None:
         raise ValueError(f"{place} is no application: it has no class that inherits from Application")
     if not hasattr(machine, "name"):
-        machine.name = module
+        machine.name = name
     try:
         machine()
     except TypeError as error:  # a method is missing

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from paxos_twisted.apps.registry import APPLICATIONS, App, find
+from paxos_twisted.apps.registry import APPLICATIONS, ENTRY_POINTS, App, find
 from paxos_twisted.check.command import check_recorded
 from paxos_twisted.check.history import History
 from paxos_twisted.check.verdict import Outcome
@@ -75,6 +75,20 @@ def test_it_may_be_a_folder_with_a_file_for_each_part(
             app.users()
     finally:
         del APPLICATIONS["tally"]
+
+
+def test_an_entry_point_names_a_module_inside_a_package(
+    counter: App, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for folder in ("shop", "shop-1.dist-info"):
+        (tmp_path / folder).mkdir()
+    shutil.copy(counter.place, tmp_path / "shop" / "counting.py")
+    (tmp_path / "shop-1.dist-info" / "METADATA").write_text("Name: shop\n")
+    (tmp_path / "shop-1.dist-info" / "entry_points.txt").write_text(f"[{ENTRY_POINTS}]\ntally = shop.counting\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    app = find("tally")
+    assert app is APPLICATIONS.pop("tally")
+    assert (app.state_machine().name, app.program) == ("tally", "paxosclient tally")
 
 
 def test_where_nothing_is_or_something_else(counter: App, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
