@@ -133,6 +133,7 @@ def check_recorded(
     help="The state at the beginning: empty, or any (the cluster was in use before).",
 )
 @click.option("--output", type=click.Choice(["table", "json"]), default="table", show_default=True)
+@click.option("--json", "output", flag_value="json", help="The same as --output json.")
 @click.pass_context
 def check_history_command(
     context: click.Context, files: tuple[Path, ...], model_name: str | None, budget: int, start: str, output: str

@@ -86,7 +86,7 @@ def test_the_table_counts_and_explains(tmp_path: Path) -> None:
 
 
 def test_json_names_the_request_and_the_line(tmp_path: Path) -> None:
-    report = json.loads(invoke(save(tmp_path, BAD), "--output", "json").stdout)
+    report = json.loads(invoke(save(tmp_path, BAD), "--json").stdout)
     assert report["violation"] == {"client": 1, "seq": 1, "keys": [1], "line": 4}
     assert report["operations"] == report["answered"] == 2
     assert report["explanation"][0] == "No order of the operations explains this answer:"

@@ -205,7 +205,7 @@ def test_right_and_wrong_stores_in_three_languages(tmp_path: Path) -> None:
         programs[str(EXAMPLES / "two_leaders.mjs")] = False
     if subprocess.run(["perl", "-MJSON::PP", "-e1"], check=False, capture_output=True).returncode == 0:
         programs[str(PROGRAMS / "lost_update.pl")] = False
-    about = ("-w", "lin-kv", "--trial", "cut", "--jobs", 4, "--output", "json", "--dir", tmp_path)
+    about = ("-w", "lin-kv", "--trial", "cut", "--jobs", 4, "--json", "--dir", tmp_path)
     done = run("paxoscluster", "judge", *programs, *about)
     assert done.returncode == 3, done.stderr
     submissions = json.loads(done.stdout)["submissions"]

@@ -65,6 +65,7 @@ INDENT: Final = " " * 10
     help="Keep all files here. Default: a folder that is kept if something is wrong.",
 )
 @click.option("--output", type=click.Choice(["table", "json"]), default="table", show_default=True)
+@click.option("--json", "output", flag_value="json", help="The same as --output json.")
 def judge(
     programs: Sequence[str],
     workload: str,
