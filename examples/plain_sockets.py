@@ -1,10 +1,6 @@
 """A client on plain sockets, see docs/wire.md. Beside `paxoscluster up`, type: python plain_sockets.py"""
 
-import json
-import random
-import socket
-import ssl
-import time
+import json, random, socket, ssl, time
 from contextlib import suppress
 
 tls = ssl.create_default_context(cafile="clusters/local/certs/ca.crt")

@@ -416,6 +416,7 @@ def test_a_client_on_plain_sockets_finds_the_next_leader(healed: LocalCluster, t
     if program is None:
         pytest.skip("there is no node here")
     text = (Path(__file__).parents[2] / "examples" / name).read_text()
+    assert len([line for line in text.splitlines()[1:] if line]) <= 25, "docs/wire.md says so"
     ports = [node.address.port for node in healed.config.nodes]
     for old, new in (
         ("clusters/local/certs", str(healed.config.certs)),
