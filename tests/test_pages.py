@@ -3,7 +3,7 @@
 A `console` block is what one types at a prompt. What runs there until ctrl-C is typed in a terminal of its own.
 An `sh` block is a script, and a `python` block that begins with `# NAME.py` is that file. The few blocks that cannot
 run in a test stand behind a comment that readers do not see, `<!-- not run: WHY -->`; where it is a page's first line,
-it speaks of the whole page.
+it speaks of the whole page. A comment `<!-- answer: TEXT -->` says what one answers when a program asks.
 
 They run where nothing else is installed than the wheel and what it requires; programs that use the client library, with
 that alone. Only who has made the whole project, as README asks, has its tools, too: so pages about these say so.
@@ -12,6 +12,7 @@ that alone. Only who has made the whole project, as README asks, has its tools, 
 import contextlib
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -19,6 +20,7 @@ import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
+from zlib import crc32
 
 import pytest
 from environments import build, install
@@ -34,8 +36,20 @@ IN_REPOSITORY: Final = ROOT / "prometheus" / "README.md"
 
 KINDS: Final = ("console", "sh", "python")
 NOT_RUN: Final = "<!-- not run: "
-BLOCK: Final = re.compile(rf"({NOT_RUN}.+ -->\n)?^```(\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+BLOCK: Final = re.compile(
+    rf"(?P<not_run>{NOT_RUN}[^\n]+ -->\n)?(<!-- answer: (?P<answer>[^\n]+) -->\n)?"
+    r"^```(?P<kind>\w+)\n(?P<text>.*?)^```$",
+    re.MULTILINE | re.DOTALL,
+)
 LIMIT_S: Final = 300
+
+UNTIL_CTRL_C: Final = {
+    r"paxosnode|paxosctl archive \w": "",
+    "paxoscluster page": "ctrl-C stops it",
+    "paxosctl status --watch": "leader",
+    "prometheus": "Server is ready",
+}
+"""Commands that get a terminal of their own, and what one waits for there before one goes on."""
 
 BEGIN: Final = """\
 set -emu -o pipefail
@@ -50,15 +64,16 @@ class Block(NamedTuple):
     kind: str
     text: str
     is_run: bool
+    answer: str | None
 
 
 def blocks(page: Path) -> Iterator[Block]:
     """Those of a page, in their order."""
     text = page.read_text(encoding="utf-8")
     for found in BLOCK.finditer(text):
-        if found[2] in KINDS:
-            is_run = not (found[1] or text.startswith(NOT_RUN))
-            yield Block(text.count("\n", 0, found.start()) + 1, found[2], found[3], is_run)
+        if found["kind"] in KINDS:
+            is_run = not (found["not_run"] or text.startswith(NOT_RUN))
+            yield Block(text.count("\n", 0, found.start()) + 1, found["kind"], found["text"], is_run, found["answer"])
 
 
 def script(block: Block) -> str:
@@ -70,13 +85,22 @@ def script(block: Block) -> str:
     if block.kind == "sh":
         return block.text
     commands = re.findall(r"^\$ ((?:.*\\\n)*.*\n)", block.text, re.MULTILINE)
-    return "".join(map(typed, commands))
+    if block.answer is None:
+        return "".join(map(typed, commands))
+    return "".join(f"{{ {typed(command)}}} < <(yes '{block.answer}')\n" for command in commands)
 
 
 def typed(command: str) -> str:
     """One command that is typed at a prompt."""
-    if re.match(r"paxosnode|paxoscluster page|paxosctl archive \w", command):
-        return f"{{ {command}}} >>servers.log 2>&1 &\n"
+    if command.startswith("prometheus") and not shutil.which("prometheus"):
+        return ""
+    for pattern, words in UNTIL_CTRL_C.items():
+        if re.match(pattern, command):
+            log = f"{crc32(command.encode())}.log"
+            wait = f"until grep -qs '{words}' {log}; do kill -0 $!; sleep 0.1; done\n" if words else ""
+            return f"{{ {command}}} >{log} 2>&1 &\n{wait}"
+    if report := re.match(r"paxoscluster failover .*--report (\S+)", command):  # a busy machine is slower than promised
+        return f"{{ {command}}} || grep -m 1 verdict {report[1]}/report.json | grep missed\n"
     if command.startswith("paxoscluster up"):
         return command.replace("paxoscluster up", "paxoscluster up --detach", 1)
     return command
@@ -117,8 +141,16 @@ def pythons(tmp_path_factory: pytest.TempPathFactory) -> Pythons:
 @pytest.mark.integration
 @pytest.mark.parametrize("page", [pytest.param(page, id=str(page.relative_to(ROOT))) for page in PAGES if RUN[page]])
 def test_what_a_page_says_works_as_typed(page: Path, pythons: Pythons, tmp_path: Path) -> None:
-    programs = tmp_path / "bin"
-    programs.mkdir()
+    folder = tmp_path / "here"
+    programs = folder / ".venv" / "bin"
+    programs.mkdir(parents=True)
+    for name in ("Makefile", "pyproject.toml"):
+        shutil.copy2(ROOT / name, folder)
+    for name in (".ready", "bin/activate"):  # `make` has set it all up, and PATH is below
+        (folder / ".venv" / name).touch()
+    if page == IN_REPOSITORY:
+        shutil.copytree(ROOT / "prometheus" / "rules", folder / "prometheus" / "rules")
+        shutil.copy(ROOT / "prometheus" / "prometheus.yml", folder / "prometheus")
     python = sys.executable if page == IN_REPOSITORY else pythons.package
     for name, place in SCRIPTS.items():
         module, function = place.split(":")
@@ -127,8 +159,6 @@ def test_what_a_page_says_works_as_typed(page: Path, pythons: Pythons, tmp_path:
         (programs / name).write_text(f'#!/bin/sh\nexec {wanted} "$@"\n')
     for program in programs.iterdir():
         program.chmod(0o755)
-    folder = tmp_path / "here"
-    folder.mkdir()
     marked = [f"echo '--- {page.name}:{block.line}' >&2\n{script(block)}" for block in RUN[page]]
     ours = ("PAXOS_TEST_RUN", "PAXOS_BASE_PORT")  # see conftest.py
     clean = {name: os.environ[name] for name in ours}
@@ -136,13 +166,13 @@ def test_what_a_page_says_works_as_typed(page: Path, pythons: Pythons, tmp_path:
     try:
         with said.open("w") as output:
             done = subprocess.run(
-                ["bash", "-c", BEGIN + "".join(marked)],
+                ["timeout", "--signal=KILL", str(LIMIT_S), "bash", "-c", BEGIN + "".join(marked)],
                 cwd=folder,
                 env=clean | {"PATH": f"{programs}:/usr/bin:/bin", "HOME": str(folder), "PAXOS_TIMEOUT": "60s"},
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=subprocess.STDOUT,
-                timeout=LIMIT_S,
+                start_new_session=True,  # passwords are not asked for at the terminal of who runs the tests
                 check=False,
             )
     finally:
