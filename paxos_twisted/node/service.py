@@ -213,6 +213,7 @@ class NodeService(MultiService):
         self._handshakes = Handshakes(reactor)
         self._calls: Calls  # of the store's thread
         self._ticked = self._rtt_due = time.monotonic()
+        self._has_room = True
         self._tick = LoopingCall(self.turn.take, self._on_tick)
         self._tick.clock = cast(IReactorTime, reactor)
         self.live = Live(config, reactor)
@@ -316,6 +317,13 @@ class NodeService(MultiService):
         self.inputs.on_tick(int(now * 1000))
         if self.parts is not None:
             self.parts.clients.reassure()
+            self._tell_of_room(self.parts.driver.has_room)
+
+    def _tell_of_room(self, has_room: bool) -> None:
+        if has_room is not self._has_room:
+            self._has_room = has_room
+            word = "has room again" if has_room else "is nearly full: it takes only what makes room"
+            log.warn("the disk {word}", word=word)
 
     def _observe_rtts(self) -> None:
         if self.parts is not None:

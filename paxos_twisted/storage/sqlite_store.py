@@ -279,7 +279,10 @@ class SqliteStore:
         is_open = self._until_done(lambda: None)  # a disk that is full from the start is said to be
         while is_open:
             while not (self._gathered or self._is_closing or (self._planner.has_leftovers and self._queue.empty())):
-                self._take(self._queue.get())
+                try:
+                    self._take(self._queue.get(timeout=max(self._space_check_s, self._retry_s)))
+                except Empty:  # with little room no write may come, so none would find that there is more again
+                    self._has_space(may_take=True)
             for _ in range(self._queue.qsize()):
                 self._take(self._queue.get())
             if self._is_closing and not self._gathered:

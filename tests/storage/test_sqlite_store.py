@@ -7,6 +7,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from queue import SimpleQueue
 from threading import Event
 from typing import Any
 
@@ -308,6 +309,24 @@ def test_the_log_goes_on_when_another_program_takes_all_space_again_and_again(sm
     assert size_of(data / BALLAST) == BALLAST_BYTES
     store.close()
     assert recovered_from(data).records == [voted(0), *records, voted(2000)]
+
+
+def test_an_idle_store_notices_that_there_is_room_again(tmp_path: Path) -> None:
+    """With little room writes are refused before they come here, so no write would ever find out."""
+    free = [10_000]
+    looks: SimpleQueue[int] = SimpleQueue()
+
+    def look(path: Path) -> int:
+        looks.put(found := free[0])
+        return found
+
+    store = new_store(tmp_path, free_bytes=look, space_check_s=0.0)
+    store.write(voted(0))
+    free[0] = 10**9
+    while looks.get(timeout=WAIT_S) != 10**9:
+        pass
+    store.close()
+    assert store.store.room_bytes >= 10**9
 
 
 def test_free_space_is_not_looked_at_for_each_commit(tmp_path: Path) -> None:
