@@ -220,9 +220,9 @@ COMMIT_BYTES_MAX: Final = 4 * 1024 * 1024
 """Writes that gather beyond this go into the next commit, so that the write-ahead file keeps its size."""
 
 DISK_RESERVE_BYTES: Final = 64 * 1024 * 1024
-"""Kept back for whatever makes room, beside what the next snapshot needs: with less space, operations that may add to
-the state are refused. It takes what is on its way to the disk (`Limits.writes_queued_bytes` // 4), and then some
-200,000 reads and deletes that come one by one, until a snapshot lets the log go."""
+"""Kept back for whatever makes room, beside what the next snapshots need: with less space, operations that may add to
+the state are refused. It takes what is on its way to the disk (`Limits.writes_queued_bytes` // 4), and then the
+reads and deletes between two snapshots, see SHORT_LOG_BYTES."""
 
 SNAPSHOT_ROOM_BYTES: Final = 24 * 1024 * 1024
 """With less space a snapshot in the making is given up, and its pieces go: nodes that share a disk, or others who fill
@@ -231,11 +231,21 @@ it, may have taken what was there when it was begun."""
 DISK_FULL_BYTES: Final = 8 * 1024 * 1024
 """With less space nothing is written any more: SQLite's own files must still be able to grow a little."""
 
-BALLAST_BYTES: Final = 24 * 1024 * 1024
-"""A node holds this much of its disk in an empty file. When another program takes all the rest, the log goes on in
-this space: some 50,000 deletes and orders that come one by one."""
+ORDERS_ROOM_BYTES: Final = DISK_FULL_BYTES + 4 * 1024 * 1024
+"""With less space a node of a full cluster takes no command of a client: the rest is for orders and elections."""
 
-BALLAST_STEP_BYTES: Final = 256 * 1024
+SHORT_LOG_BYTES: Final = 2 * 1024 * 1024
+"""On nearly full disks a snapshot is due after so many bytes of commands. At twice as many, clients are refused until
+it is there: else they could use up the space that it needs, and the log would never get shorter."""
+
+SHORT_COMMAND_BYTES: Final = 4096
+"""On nearly full disks a longer command is refused, whatever it does."""
+
+BALLAST_BYTES: Final = 32 * 1024 * 1024
+"""A node holds this much of its disk in an empty file. When another program takes all the rest, the log goes on in
+this space: tens of thousands of deletes and orders that come one by one."""
+
+BALLAST_STEP_BYTES: Final = 64 * 1024
 """The ballast goes in these steps, each when the log needs it: the other program takes what is left of a step."""
 
 TRUNCATE_BYTES: Final = 1024 * 1024
@@ -346,8 +356,7 @@ assert LIMITS.window_bytes + LIMITS.run_bytes + 2 * LIMITS.catch_up_bytes < LIMI
 assert NODE_ID_MAX < ROUND_STRIDE
 assert LIMITS.writes_queued_bytes > COMMIT_BYTES_MAX
 assert COMMIT_BYTES_MAX < DISK_FULL_BYTES
-assert DISK_FULL_BYTES < SNAPSHOT_ROOM_BYTES < DISK_RESERVE_BYTES
-assert DISK_FULL_BYTES < BALLAST_BYTES < DISK_RESERVE_BYTES
+assert ORDERS_ROOM_BYTES < SNAPSHOT_ROOM_BYTES < BALLAST_BYTES < DISK_RESERVE_BYTES
 assert LIMITS.writes_queued_bytes // 4 + DISK_FULL_BYTES < DISK_RESERVE_BYTES
 assert HANDSHAKE_BYTES_MAX < CLIENT_FRAME_BYTES_MAX < CLIENT_BUFFER_BYTES_MAX
 assert LIMITS.frame_bytes < PEER_BUFFER_BYTES_MAX

@@ -18,6 +18,9 @@ WAL_PAGES = 1000
 
 PAGE_BYTES = 4096
 
+WAL_BYTES = (WAL_PAGES + WAL_PAGES // 4) * PAGE_BYTES
+"""The size that the write-ahead file is given."""
+
 SCHEMA = {
     "meta": "CREATE TABLE meta (name TEXT PRIMARY KEY, row BLOB NOT NULL) WITHOUT ROWID",
     "log": "CREATE TABLE log (seq INTEGER PRIMARY KEY, row BLOB NOT NULL, last BLOB)",
@@ -101,6 +104,7 @@ def read_who(path: Path) -> tuple[About, bytes]:
     """
     connection = sqlite3.connect(path, isolation_level=None)
     try:
+        connection.execute("PRAGMA locking_mode = EXCLUSIVE")  # a full disk has no room for a shared-memory file
         return read_about(connection, path.name), _meta(connection, "standing") or b""
     finally:
         connection.close()
@@ -238,7 +242,7 @@ def grow_wal(connection: sqlite3.Connection, path: Path) -> None:
     almost twice as fast: the file system has no new length to write down."""
     checkpoint(connection)
     if not path.exists() or path.stat().st_size < WAL_PAGES * PAGE_BYTES:
-        connection.execute("INSERT INTO growth VALUES (zeroblob(?))", ((WAL_PAGES + WAL_PAGES // 4) * PAGE_BYTES,))
+        connection.execute("INSERT INTO growth VALUES (zeroblob(?))", (WAL_BYTES,))
         connection.execute("DELETE FROM growth")
         checkpoint(connection)
 

@@ -158,8 +158,8 @@ class Lock:
             owner = _read_owner(self._fd)
             os.close(self._fd)
             raise StoreLocked(f"{path} is in use by process {owner}") from None
-        os.ftruncate(self._fd, 0)
-        os.pwrite(self._fd, b"%d\n" % os.getpid(), 0)
+        with suppress(OSError):  # the number is only for messages, and the disk may be full
+            os.ftruncate(self._fd, os.pwrite(self._fd, b"%d\n" % os.getpid(), 0))
 
     def release(self) -> None:
         """Let others in."""
@@ -196,10 +196,15 @@ def take_ballast(path: Path) -> None:
 
 
 def shed_ballast(path: Path) -> bool:
-    """Give one step of the ballast back to the disk. False: none is left, or the disk refuses."""
-    size = size_of(path / BALLAST)
-    with suppress(OSError):
-        os.truncate(path / BALLAST, max(size - BALLAST_STEP_BYTES, 0))
+    """Give one step of the ballast back to the disk. False: none is left, or the disk refuses.
+
+    A write-ahead file that is too short gets its whole size at once. It would grow by a page at a time, and another
+    program would take the rest of each step. SQLite reads no further than to the zeros.
+    """
+    size, missing = size_of(path / BALLAST), max(database.WAL_BYTES - size_of(path / WAL), 0)
+    with suppress(OSError), (path / WAL).open("r+b") as wal:
+        os.truncate(path / BALLAST, max(size - missing - BALLAST_STEP_BYTES, 0))
+        os.posix_fallocate(wal.fileno(), 0, database.WAL_BYTES)
     return size_of(path / BALLAST) < size
 
 

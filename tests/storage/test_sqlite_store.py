@@ -27,9 +27,10 @@ from stores import (
 )
 
 from paxos_twisted.core.records import Promised, Reached, Record, SnapshotPiece, Truncated
+from paxos_twisted.core.standing import Standing
 from paxos_twisted.formats import NEWEST
 from paxos_twisted.limits import BALLAST_BYTES, DISK_FULL_BYTES, DISK_RESERVE_BYTES, LIMITS, PIECE_READS_MAX
-from paxos_twisted.storage.directory import BALLAST, DATABASE, Lock, create, owner_of, place_of, size_of
+from paxos_twisted.storage.directory import BALLAST, DATABASE, Lock, create, owner_of, place_of, size_of, told_by
 from paxos_twisted.storage.errors import StoreForeign, StoreLocked, StoreMissing, StoreNotEmpty, StoreOverflow
 from paxos_twisted.storage.metrics import COMMIT_BUCKETS_S, StoreMetrics
 from paxos_twisted.storage.seal import About, seal_about
@@ -291,24 +292,34 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
     subprocess.run(["umount", "--lazy", tmp_path], check=True)
 
 
+def fill(disk: Path) -> None:
+    with suppress(OSError), (disk / "greedy").open("ab", buffering=0) as greedy:
+        while greedy.write(bytes(2**20)):
+            pass
+
+
 def test_the_log_goes_on_when_another_program_takes_all_space_again_and_again(small_disk: Path) -> None:
+    """Also after a clean stop, which deletes the write-ahead file; and with nothing in the file `lock`."""
     data = small_disk / "data"
-    store = new_store(data, reserve_bytes=DISK_FULL_BYTES, space_check_s=0.0)
-    store.write(voted(0))
-    records = [voted(slot, size=50_000) for slot in range(10, 2000, 10)]
-    with (small_disk / "greedy").open("wb", buffering=0) as greedy:
-        for record in records:
-            with suppress(OSError):
-                while greedy.write(bytes(2**20)):
-                    pass
-            store.write(record)
+    store = new_store(data)
+    store.write(Standing(epoch=1))
+    store.close()
+    (data / "lock").write_text("")
+    fill(small_disk)
+    assert told_by(data)[1].epoch == 1
+    store = Store(data, reserve_bytes=DISK_FULL_BYTES, space_check_s=0.0)
+    store.open()
+    records = [voted(slot, size=20_000 if slot > 5000 else 30) for slot in range(0, 10_000, 10)]
+    for record in records:
+        fill(small_disk)
+        store.write(record)
     assert store.full.empty()
     assert size_of(data / BALLAST) < BALLAST_BYTES
     (small_disk / "greedy").unlink()
-    store.write(voted(2000))
+    store.write(voted(10_000))
     assert size_of(data / BALLAST) == BALLAST_BYTES
     store.close()
-    assert recovered_from(data).records == [voted(0), *records, voted(2000)]
+    assert recovered_from(data).records == [*records, voted(10_000)]
 
 
 def test_an_idle_store_notices_that_there_is_room_again(tmp_path: Path) -> None:
