@@ -7,7 +7,7 @@ its two shells, so what is simulated is what is shipped.
 
 import secrets
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, cast, get_args
 
 import msgspec
@@ -38,6 +38,8 @@ from paxos_twisted.limits import (
     BYTES_PER_PRICE,
     DISK_RESERVE_BYTES,
     LIMITS,
+    ORDERS_ROOM_BYTES,
+    SHORT_COMMAND_BYTES,
     Limits,
 )
 from paxos_twisted.replica.backlog import Backlog, Commands, series_price
@@ -207,6 +209,7 @@ class Driver:
         self._now_ms = 0
         self._barrier_ms: int | None = None
         self._progress_ms = 0
+        self._refuses_until_ms = 0  # on nearly full disks, while some node takes a snapshot
         self._handlers: dict[type[Any], Callable[[Any], None]] = {
             **dict.fromkeys(get_args(SnapshotMessage), self.snapshots.on_message),
             **dict.fromkeys(get_args(ReadingMessage), self.reads.on_message),
@@ -253,7 +256,7 @@ class Driver:
             self.clients.reply(command.client, self.direction(command.client, command.seq))
             return
         if type(command) is Series:
-            if not self.may_grow and any(map(self._grows, command.ops)):
+            if not self.may_grow and self._needs_room(raw, command.ops):
                 self._refuse_growth(command)
                 return
             self.intake.count_price(len(command.ops), series_price(command) + len(raw) // BYTES_PER_PRICE)
@@ -304,14 +307,15 @@ class Driver:
         self.engine.on_tick(now_ms)
         if self._due is not None and self.engine.takes_commands:
             self.contain("propose", self._propose_due, now_ms)
+        self.snapshots.is_short = self.disk_state is not DiskState.FULL and not (self.has_room and self.may_grow)
         self.snapshots.on_tick(now_ms, is_disk_full=self.disk_state is DiskState.FULL)
-        if self.snapshots.slows_clients:
-            self.intake.slow_down(SLOW_MS)
-            self.network.send(self._other_peers, SlowDown(self.node))
+        if self.snapshots.slows_clients or (not self.may_grow and self.snapshots.is_awaited):
+            self._on_slow_down(slow_down := SlowDown(self.node))
+            self.network.send(self._other_peers, slow_down)
         self._propose_barrier_if_due()
         self.digest.on_tick(now_ms)
         self.reads.on_tick()
-        has_room = self._disk.room_bytes >= DISK_RESERVE_BYTES + self.snapshots.next_bytes
+        has_room = self._disk.room_bytes >= DISK_RESERVE_BYTES + self.snapshots.reserve_bytes
         if now_ms - self._progress_ms >= PROGRESS_MS or has_room is not self.has_room:
             self.has_room = has_room
             self._progress_ms = now_ms
@@ -378,14 +382,19 @@ class Driver:
         return f"{count} decided commands are still to be applied" if count > self.limits.price_open else ""
 
     def _without_growth(self, body: Run, commands: Sequence[Command[Any]]) -> tuple[Run, Sequence[Command[Any]]]:
-        """Refuse those that may add to the state, and return the others."""
+        """Refuse those that need room, and return the others."""
         kept: list[tuple[bytes, Command[Any]]] = []
         for raw, command in zip(split_run(body, len(commands)), commands, strict=True):
-            if self._grows(command.op):
+            if self._needs_room(raw, (command.op,)):
                 self._refuse_growth(command)
             else:
                 kept.append((raw, command))
         return b"".join([raw for raw, _ in kept]), [command for _, command in kept]
+
+    def _needs_room(self, raw: bytes, ops: Iterable[Any]) -> bool:
+        """Whether a command is too much for nearly full disks. Even one that is turned down later stands in the log."""
+        is_tight = self._disk.room_bytes < ORDERS_ROOM_BYTES or self._now_ms < self._refuses_until_ms
+        return is_tight or len(raw) > SHORT_COMMAND_BYTES or any(map(self._grows, ops))
 
     def _grows(self, op: Any) -> bool:
         try:
@@ -488,7 +497,10 @@ class Driver:
             self._date.hear(progress.sender, progress.date_ms)
 
     def _on_slow_down(self, _: SlowDown) -> None:
-        self.intake.slow_down(SLOW_MS)
+        if self.may_grow:
+            self.intake.slow_down(SLOW_MS)
+        else:  # it may take seconds, and reads should go on
+            self._refuses_until_ms = self._now_ms + SLOW_MS
 
     def _tell_disk(self) -> None:
         """A disk that falls behind without end counts as full until it has caught up: no votes, no proposals."""

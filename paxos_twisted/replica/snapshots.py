@@ -17,7 +17,7 @@ from paxos_twisted.core.transfer import (
     SnapshotOffer,
     SnapshotRequest,
 )
-from paxos_twisted.limits import NODES_MAX, SNAPSHOT_ROOM_BYTES, Limits
+from paxos_twisted.limits import NODES_MAX, SHORT_LOG_BYTES, SNAPSHOT_ROOM_BYTES, Limits
 from paxos_twisted.replica.laggards import Laggards
 from paxos_twisted.replica.world import Disk, Network
 from paxos_twisted.replica.writes import Writes
@@ -78,6 +78,8 @@ class Snapshots:
         """Commands applied since the last one was begun. The driver counts them."""
         self.proposed_bytes = 0
         """Commands of this node's clients since then. The driver counts them, too."""
+        self.is_short = False
+        """This disk is nearly full, or those of a majority are; but it still writes. The driver says so."""
         self._node = node
         self._engine = engine
         self._own_part = own_part
@@ -164,6 +166,13 @@ class Snapshots:
             return self._newest_bytes + self.log_bytes
         return max(self._expected_bytes - self._pieces_bytes, 0) + self.log_bytes
 
+    @property
+    def reserve_bytes(self) -> int:
+        """The same for two snapshots in a row: only the second one lets today's log go. It needs what the first one has
+        freed, and what the state has grown."""
+        growth = 0 if self._picture is None else self._expected_bytes - self._newest_bytes
+        return self.next_bytes + growth + self.log_bytes
+
     def is_outrun(self, spare: int) -> bool:
         """Clients write so much faster than the snapshot grows that they should wait for its next pieces, even if they
         may write `spare` bytes more.
@@ -174,6 +183,15 @@ class Snapshots:
         """
         most = (self._limits.log_kept_bytes + self._pieces_bytes) // 2 + spare
         return self._picture is not None and self.proposed_bytes >= most
+
+    @property
+    def is_awaited(self) -> bool:
+        """On nearly full disks: clients must not make the log longer until a snapshot has made it shorter."""
+        if not self.is_short or self.log_bytes < 2 * SHORT_LOG_BYTES:
+            return False
+        is_under_way = self._is_beginning or self._picture is not None or self._is_saving
+        is_old = self.newest is None or self.newest.slot < self._state.applied
+        return is_under_way or (is_old and self._has_room(self.next_bytes))  # also while a laggard holds it up
 
     @property
     def slows_clients(self) -> bool:
@@ -189,6 +207,8 @@ class Snapshots:
             return False
         if self._laggards.need_log(self.log_bytes) and (self._laggards.are_fetching or not self._is_wanted):
             return False  # with a newer one they would have to start again; unless this one is no good to them
+        if self.is_short and self.log_bytes >= SHORT_LOG_BYTES:
+            return True
         return self._is_wanted or slots >= self._after or self.log_bytes >= self._limits.log_kept_bytes // 2
 
     def _begin(self, part: bytes) -> None:
@@ -230,7 +250,7 @@ class Snapshots:
     @property
     def _is_in_a_hurry(self) -> bool:
         """The log has grown much since the snapshot was begun, and gets shorter only when the snapshot is there."""
-        return self.log_bytes >= self._limits.log_kept_bytes // 8
+        return self.log_bytes >= self._limits.log_kept_bytes // 8 or self.is_awaited
 
     def _take_piece(self) -> None:
         picture = self._picture

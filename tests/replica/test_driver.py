@@ -16,7 +16,7 @@ from paxos_twisted.core.multipaxos import MultiPaxos, Settings
 from paxos_twisted.core.multipaxos.messages import Accept, HeartbeatReply, HeartbeatRequest, Learn, Promise
 from paxos_twisted.core.records import Record, SnapshotPiece, SnapshotTaken, Voted
 from paxos_twisted.core.replicated import ReplicatedState
-from paxos_twisted.limits import LIMITS, Limits
+from paxos_twisted.limits import DISK_RESERVE_BYTES, LIMITS, ORDERS_ROOM_BYTES, Limits
 from paxos_twisted.replica import intake as intake_module
 from paxos_twisted.replica.driver import RETRY_AFTER_MS, TICK_MS, Driver
 from paxos_twisted.types import ClientId, NodeId, Slot
@@ -360,13 +360,13 @@ def test_with_nearly_full_disks_one_can_still_read_and_make_room() -> None:
     cluster, driver, world = lead()
     other = next(node for node in MEMBERS if node != driver.node)
     driver.on_request(*command(1))
-    cluster.worlds[other].room_bytes = 0
+    cluster.worlds[other].room_bytes = ORDERS_ROOM_BYTES
     cluster.run(TICK_MS)
     driver.on_requests(command(2)[0], (command(2)[1],))
     cluster.run(TICK_MS)
     assert [type(reply) for reply in world.replies] == [Answer, Answer], "a majority has room"
     world.replies.clear()
-    world.room_bytes = 0
+    world.room_bytes = ORDERS_ROOM_BYTES
     cluster.run(TICK_MS)
     asked = [
         Command(CLIENT, 0, seq, 1, op)
@@ -386,6 +386,51 @@ def test_with_nearly_full_disks_one_can_still_read_and_make_room() -> None:
     driver.on_requests(msgspec.msgpack.encode(asked[0]), asked[:1])
     cluster.run(TICK_MS)
     assert isinstance(world.replies[-1], Answer)
+
+
+def nearly_full(room_bytes: int) -> tuple[Instant, Driver, World]:
+    cluster, driver, world = lead()
+    for each in cluster.worlds.values():
+        each.room_bytes = room_bytes
+    cluster.run(2 * TICK_MS)
+    return cluster, driver, world
+
+
+def withdraw(driver: Driver, seq: int, count: int) -> None:
+    request = Series(CLIENT, 0, seq, seq, BankSeries.of([BankOp(WITHDRAW, 1, 5)] * count))
+    driver.on_request(msgspec.msgpack.encode(request), request)
+
+
+@pytest.mark.parametrize(
+    ("room_bytes", "count", "kind"),
+    [
+        pytest.param(ORDERS_ROOM_BYTES, 2, Answers, id="a short request is taken"),
+        pytest.param(ORDERS_ROOM_BYTES, 2000, Refused, id="a long one would fill the log"),
+        pytest.param(ORDERS_ROOM_BYTES - 1, 2, Refused, id="the last room is for orders"),
+    ],
+)
+def test_what_adds_nothing_to_the_state_needs_room_in_the_log(room_bytes: int, count: int, kind: type) -> None:
+    cluster, driver, world = nearly_full(room_bytes)
+    withdraw(driver, 1, count)
+    cluster.run(TICK_MS)
+    assert [type(reply) for reply in world.replies] == [kind]
+
+
+def test_clients_cannot_use_up_the_room_of_the_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos_twisted.replica.snapshots.SHORT_LOG_BYTES", 200)
+    cluster, driver, world = nearly_full(DISK_RESERVE_BYTES - 1)
+    slow = next(each for each in cluster.worlds.values() if each is not world)
+    slow.is_stuck = True  # the snapshot of a follower takes long
+    for seq in range(1, 10):
+        withdraw(driver, seq, 100)
+        cluster.run(3 * TICK_MS)
+    assert [type(world.replies[at]) for at in (0, -1)] == [Answers, Refused]
+    slow.is_stuck = False
+    cluster.run(10 * TICK_MS)
+    assert all(each.snapshots.newest is not None for each in cluster.drivers.values())
+    withdraw(driver, 10, 100)
+    cluster.settle()
+    assert type(world.replies[-1]) is Answers
 
 
 def test_all_disks_full_is_said_in_words() -> None:
@@ -609,7 +654,7 @@ def test_an_operation_that_cannot_be_stamped_is_refused_and_not_proposed() -> No
 def test_an_application_that_cannot_say_what_grows_gets_no_room_of_the_last(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster, driver, world = lead()
     for each in cluster.worlds.values():
-        each.room_bytes = 0
+        each.room_bytes = ORDERS_ROOM_BYTES
     cluster.run(1000)
     assert not driver.may_grow
 

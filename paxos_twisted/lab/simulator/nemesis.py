@@ -9,7 +9,7 @@ import msgspec
 from paxos_twisted.lab.simulator.cluster import Cluster
 from paxos_twisted.lab.simulator.disk import AMPLE, Image
 from paxos_twisted.lab.simulator.invariants import Violation
-from paxos_twisted.limits import DISK_RESERVE_BYTES
+from paxos_twisted.limits import DISK_RESERVE_BYTES, ORDERS_ROOM_BYTES
 from paxos_twisted.net.faults import Rule
 from paxos_twisted.types import NodeId
 
@@ -326,7 +326,7 @@ class Nemesis:
         fate = self.cluster.stream(f"room {self.cluster.scheduler.now_ms}").random()
         if fate < 0.5:  # all of them, nearly: there is room for reads and deletes, and maybe for snapshots
             for node in self.cluster.ids:
-                self.cluster.disk(node).room_bytes = DISK_RESERVE_BYTES - 1 if fate < 0.25 else 0
+                self.cluster.disk(node).room_bytes = DISK_RESERVE_BYTES - 1 if fate < 0.25 else ORDERS_ROOM_BYTES
         else:
             disk.is_full = True
 
