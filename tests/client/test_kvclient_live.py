@@ -209,6 +209,10 @@ def test_a_program_counts_right_while_the_leader_dies(cluster: LocalCluster) -> 
                 *(kv.add("count") for _ in range(50)), *(kv.once(str(n)).add("count") for n in range(50))
             )
             await asyncio.gather(*(kv.once(str(n)).add("count") for n in range(50)))
+            await kv.once("put").put("word", "a")
+            for name, key, amount in ("1", "other", 1), ("1", "count", 2), ("put", "count", 1):
+                with pytest.raises(ValueError, match="belongs to another call"):
+                    await kv.once(name).add(key, amount)
 
     with connect(cluster.config_path, timeout_s=60) as kv, ThreadPoolExecutor(4) as threads:
         changes = kv.changes("count")

@@ -19,6 +19,8 @@ from paxos_twisted_client.limits import OUTSTANDING_MAX
 from paxos_twisted_client.pool import Pool
 from paxos_twisted_client.session import OK, REFUSED, Request, Session, WindowFullError
 
+IsSame = Callable[[Any], bool]
+
 Refusal = Callable[[Any, Any], Refused | None]
 """Tells from an operation and its result whether the application has refused."""
 
@@ -78,16 +80,17 @@ class Asking:
             request = await self._call(self._session, op)
         return self._outcome(request, self.pool.codec.is_read(op))
 
-    async def ask_once(self, name: str, op: Any, refusal: Refusal, *, is_any: bool) -> tuple[Any, Any]:
+    async def ask_once(self, name: str, op: Any, refusal: Refusal, is_same: IsSame | None) -> tuple[Any, Any]:
         """Ask `op` under a name. If something can have been done under it before, that is asked again instead. Returns
-        both: what was done, and its result. What was refused leaves the name free.
+        both: what was done, and its result. What was refused leaves the name free. `is_same`: whether an earlier
+        operation belongs to the same call as `op`; None: only an equal one does.
 
         Raises:
             Refused, Unknown: it was not done, or nobody knows.
-            ValueError: the name belongs to another operation (unless `is_any`), or is being asked about.
+            ValueError: the name belongs to another call, or is being asked about.
         """
         named = self.names.get(name)
-        if named is not None and not is_any and named.op != _encode(op):
+        if named is not None and named.op != _encode(op) and not (is_same and is_same(self._op.decode(named.op))):
             raise ValueError(f"the name {name!r} belongs to another call: {self._op.decode(named.op)}")
         if named is not None and named.result is not None:
             return self._op.decode(named.op), self._result.decode(named.result)
@@ -197,13 +200,13 @@ class Client(Generic[Way]):
 
     async def _ask(self, op: Any) -> Any:
         """The same, from inside."""
-        return (await self._ask_any(op, is_any=False))[1]
+        return (await self._ask_any(op))[1]
 
-    async def _ask_any(self, op: Any, *, is_any: bool = True) -> tuple[Any, Any]:
+    async def _ask_any(self, op: Any, is_same: IsSame | None = None) -> tuple[Any, Any]:
         """The same for calls that ask something else each time: returns what was done under this name, too."""
         self._asking.check(op)
         if self._name is not None and not self._asking.pool.codec.is_read(op):
-            return await self._asking.ask_once(self._name, op, self._refusal, is_any=is_any)
+            return await self._asking.ask_once(self._name, op, self._refusal, is_same)
         result = await self._asking.ask(op)
         refused = self._refusal(op, result)
         if refused is not None:

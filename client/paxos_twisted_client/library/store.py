@@ -27,7 +27,7 @@ from paxos_twisted.apps.kv.state_machine import (
     Values,
 )
 from paxos_twisted_client.library.bells import Bells
-from paxos_twisted_client.library.client import Client
+from paxos_twisted_client.library.client import Client, IsSame
 from paxos_twisted_client.library.lock import Lock
 from paxos_twisted_client.library.outcomes import TIMEOUT, Refused
 from paxos_twisted_client.library.owner import Owner
@@ -90,6 +90,13 @@ class Store(Client[Way]):
         """Add to a whole number, 0 if the key does not exist, and return the sum. Nobody's addition is lost."""
         if type(amount) is not int:
             raise TypeError(f"add takes a whole number, not {amount!r}")
+
+        def is_same(op: KvOp) -> bool:
+            try:
+                return type(op) is CompareAndSet and (op.key, int(op.value) - int(op.expected or b"0")) == (key, amount)
+            except ValueError:
+                return False
+
         while True:
             held = await self._get(key)
             try:
@@ -97,7 +104,7 @@ class Store(Client[Way]):
             except ValueError:
                 raise Refused("number", f"{key} holds no whole number") from None
             try:
-                done, _ = await self._ask_any(CompareAndSet(key, held, str(total).encode()))
+                done, _ = await self._ask_any(CompareAndSet(key, held, str(total).encode()), is_same)
             except Refused as refused:
                 if refused.reason not in _MOVED:
                     raise
@@ -148,8 +155,8 @@ class Store(Client[Way]):
     async def _get(self, key: str) -> bytes | None:
         return cast(Value, await self._ask(Get(key))).value
 
-    async def _ask_any(self, op: KvOp, *, is_any: bool = True) -> tuple[KvOp, KvResult]:
-        done = await super()._ask_any(op, is_any=is_any)
+    async def _ask_any(self, op: KvOp, is_same: IsSame | None = None) -> tuple[KvOp, KvResult]:
+        done = await super()._ask_any(op, is_same)
         if not self._asking.pool.codec.is_read(op):
             for key in named_keys(op):
                 self._owner.kept.pop(key, None)  # no temporary one any more
