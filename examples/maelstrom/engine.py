@@ -23,6 +23,8 @@ from paxos_twisted.observe.sentences import sentence
 from paxos_twisted.observe.story import in_words
 from paxos_twisted.types import NO_SLOT
 
+if len(sys.argv) != 2 or sys.argv[1] not in ENGINES:
+    sys.exit(f"Name one engine: {', '.join(ENGINES)}")
 kind, settings = ENGINES[sys.argv[1]], ENGINE_SETTINGS[sys.argv[1]]()
 read_records = msgspec.json.Decoder(list[LogRecord]).decode
 read_message = msgspec.json.Decoder(kind.message_type).decode

@@ -21,6 +21,9 @@ from paxos_twisted.lab.maelstrom.workloads import VALUES_FROM, Workload
 BUDGET_STEPS: Final = 1_000_000
 """Some seconds."""
 
+RIVALS: Final = 3
+"""Other writes that a picture shows, when reads contradict each other."""
+
 SHORTEN_STEPS: Final = 20_000
 """For each attempt to leave something out."""
 
@@ -101,7 +104,7 @@ class LinKv(Workload):
             written = [call for call in on_key if _changed(call) is not None and _bytes(_changed(call)) in values]
             refused = [call for call in written if _result(call) is None and not call.is_open]
             if all(_changed(call) is None for call in found):  # they only looked: where does it come from?
-                found += written
+                found += [*written, *_rivals(on_key, written, found)] if len(found) > 1 and written else written
             names = {(call.client, call.number) for call in [*found, *refused]}
             raise Wrong(
                 "a request was refused, and carried out all the same"
@@ -144,6 +147,14 @@ def shortest(calls: Sequence[Call]) -> list[Call]:
     known = [call for call in calls if _result(call) is not None or call.is_open]
     found = [_shortened(_first_wrong(known, rules), rules) for rules in (Rules(), Rules(fresh=False))]
     return min((some for some in found if some), key=len, default=known)
+
+
+def _rivals(calls: Sequence[Call], written: Sequence[Call], looks: Sequence[Call]) -> list[Call]:
+    """The last writes that may have come behind these, and before those who looked had their answers."""
+    begin_ns = min(call.begun_ns for call in written)
+    end_ns = max(call.ended_ns or 0 for call in looks)
+    writes = [call for call in _rest(calls, written) if _changed(call) is not None and call.begun_ns <= end_ns]
+    return [call for call in writes if call.is_open or (call.is_done and (call.ended_ns or 0) >= begin_ns)][-RIVALS:]
 
 
 def _first_wrong(calls: Sequence[Call], rules: Rules) -> list[Call]:

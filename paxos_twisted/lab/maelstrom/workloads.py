@@ -210,7 +210,10 @@ class GrowOnlyCounter(Workload):
             value = read.reply["value"]
             if type(value) is not int or value not in sums:
                 right = f"{min(sums)} to {max(sums)}" if len(sums) > 1 else str(total)
-                raise Wrong(f"{read.node} ends with {shown(value)}; {right} would be right", [read])
+                text = f"{read.node} ends with {shown(value)}; {right} would be right"
+                if type(value) is int and self.least >= 0 and not min(sums) < value < max(sums):
+                    text += ": additions were lost" if value < total else ": additions were counted twice"
+                raise Wrong(text, list(last))
 
 
 class Counter(GrowOnlyCounter):
