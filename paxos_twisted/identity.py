@@ -177,7 +177,7 @@ def why_not(error: ssl.SSLError) -> str:
     if "UNKNOWN_CA" in reason or ("CERTIFICATE" in reason and "ALERT" in reason):
         return f"it does not accept our certificate ({_plain(reason)})"
     if reason in ("WRONG_VERSION_NUMBER", "PACKET_LENGTH_TOO_LONG", "RECORD_LAYER_FAILURE", "HTTP_REQUEST"):
-        return "it does not speak TLS; does its cluster.yml say security: clear?"
+        return "it does not speak TLS: another program listens there, or its cluster.yml says security: clear"
     return f"the encrypted connection failed ({_plain(reason)})"
 
 

@@ -221,7 +221,9 @@ def test_who_wants_tls_and_finds_clear_text_is_told(certs: Path) -> None:
     client, client_factory = ends(SECRET)
     _, server_factory = ends(b"\0\0\0\1no frame")
     Talk(EncryptedDial(client_factory, Identity(certs / "ann.crt")), server_factory)
-    assert client.lost == "it does not speak TLS; does its cluster.yml say security: clear?"
+    assert (
+        client.lost == "it does not speak TLS: another program listens there, or its cluster.yml says security: clear"
+    )
 
 
 def test_an_open_port_takes_everybody_and_knows_whom(certs: Path) -> None:
