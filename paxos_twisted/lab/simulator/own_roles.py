@@ -3,6 +3,7 @@
 import inspect
 import re
 import runpy
+from difflib import get_close_matches
 from pathlib import Path
 from typing import Any, Final
 
@@ -20,7 +21,7 @@ def own_roles(path: Path) -> Mutant:
     """The engine with the roles of this file.
 
     Raises:
-        ValueError: there is none in it, or Python cannot read it.
+        ValueError: there is none in it, a method is misspelt, or Python cannot read it.
     """
     try:
         found = runpy.run_path(str(path), run_name=path.stem)
@@ -36,6 +37,11 @@ def own_roles(path: Path) -> Mutant:
     if not own:
         names = ", ".join(role.__name__ for role in ROLES)
         raise ValueError(f"{path} has no class that inherits from {names} (paxos_twisted.core.multipaxos)")
+    for role, one in own.items():
+        kept = [name for name in dir(role) if not name.startswith("_") and getattr(one, name) is getattr(role, name)]
+        for name in sorted(set(dir(one)) - set(dir(role))):
+            if not name.startswith("_") and (meant := get_close_matches(name, kept, 1, 0.9)):
+                raise ValueError(f"{path}: the engine never calls {one.__name__}.{name}; do you mean {meant[0]}?")
 
     def patch(put: Any) -> None:
         for role, one in own.items():

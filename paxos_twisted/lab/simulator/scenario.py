@@ -14,6 +14,7 @@ from paxos_twisted.lab.simulator.subjects import SUBJECTS
 from paxos_twisted.lab.simulator.swarm import Run
 from paxos_twisted.lab.simulator.trace import Trace
 from paxos_twisted.limits import Limits
+from paxos_twisted.streams import OutputError
 
 Story = Callable[["Stage"], None]
 
@@ -121,6 +122,8 @@ def run_scenario(one: Scenario, seed: int | str, trace: Trace | None = None) -> 
     run = Run(seed if isinstance(seed, int) else 0)
     try:
         one.story(stage)
+    except OutputError:  # nobody reads the trace any more
+        raise
     except Exception as error:  # whatever it is, it belongs to this scenario
         run.error = str(error) if isinstance(error, Violation) else f"CRASH: {error!r}"
         run.where = traceback.format_exc()

@@ -1,15 +1,17 @@
 """Many short random runs: one seed, one cluster, one mix of faults. A failing seed says how to replay itself."""
 
 import multiprocessing
+import signal
 import time
 import traceback
 from collections.abc import Callable, Iterator
 from functools import partial
+from multiprocessing.pool import Pool
 from typing import Any
 
 import msgspec
 
-from paxos_twisted.apps.registry import APPLICATIONS, find
+from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.lab.simulator.applications import Habits
 from paxos_twisted.lab.simulator.cluster import Cluster
 from paxos_twisted.lab.simulator.invariants import Violation
@@ -20,6 +22,7 @@ from paxos_twisted.lab.simulator.subjects import SUBJECTS
 from paxos_twisted.lab.simulator.trace import Trace
 from paxos_twisted.limits import Limits
 from paxos_twisted.net.faults import Rule
+from paxos_twisted.streams import OutputError
 
 SEARCH_EVERY = 20
 """Every so many seeds the general linearizability search runs, too."""
@@ -214,6 +217,8 @@ def run_seed(seed: int, trace: Trace | None = None, plan: Plan | None = None, wo
         if seed % SEARCH_EVERY == 0:
             history = parts_of_series(cluster.history, cluster.workload.application().series_type)
             search_order(history, cluster.workload.checker())
+    except OutputError:  # nobody reads the trace any more
+        raise
     except Exception as error:  # whatever it is, it belongs to this seed
         run.error = str(error) if isinstance(error, Violation) else f"CRASH: {error!r}"
         run.where = traceback.format_exc()
@@ -289,6 +294,14 @@ def _runs(seeds: range, jobs: int, world: World) -> Iterator[Run]:
     if jobs == 1:
         yield from map(run, seeds)
         return
-    fork = multiprocessing.get_context("fork")  # so that others run what runs here, also where something is replaced
-    with fork.Pool(jobs, find, (APPLICATIONS[world.application].place,)) as pool:
+    with workers(jobs) as pool:
         yield from pool.imap(run, seeds, chunksize=8)
+
+
+def workers(count: int) -> Pool:
+    """Processes that run what runs here, also where something is replaced. Ctrl-C reaches only this one."""
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
+    try:
+        return multiprocessing.get_context("fork").Pool(count)
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, before)

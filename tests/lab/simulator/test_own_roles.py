@@ -52,6 +52,7 @@ def test_a_mistake_is_found_and_told(right: str, wrong: str, tmp_path: Path, mon
             3,
         ),
         ("x = 1\nclass A(B): pass", "own.py, line 2: NameError: name 'B' is not defined", 2),
+        (ACCEPTOR.replace("def handle_accept", "def handle_acept"), "do you mean handle_accept", 2),
         ("x = (", "own.py, line 1: SyntaxError: ", 2),
         ("", "has no class that inherits from Acceptor, Learner, Proposer", 2),
     ],
