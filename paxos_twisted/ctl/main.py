@@ -251,8 +251,8 @@ def trace(settings: Settings, /, command: str, slowest: bool, **given: Any) -> N
 def film(settings: Settings, /, file: Path, **given: Any) -> None:
     """Write what has just happened as a page that plays it.
 
-    FILE is one HTML page that needs no other. It has what the nodes remember: some seconds when much is asked, else
-    minutes. So it also shows how a leader has died.
+    FILE is one HTML page that needs no other. It has the last minute, so it also shows how a leader has died. Of
+    the steady stream of a busy cluster it has samples.
     """
     config = settings.take(**given).config()
     try:
@@ -260,7 +260,7 @@ def film(settings: Settings, /, file: Path, **given: Any) -> None:
     except NodeError as error:
         fail(str(error), EXIT_UNKNOWN)
     file.write_text(page, encoding="utf-8")
-    click.echo(f"{file}: what the nodes remember. Open it in a browser.")
+    click.echo(f"{file}: the last minute. Open it in a browser.")
 
 
 @cli.command()

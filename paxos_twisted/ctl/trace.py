@@ -1,6 +1,6 @@
 """The way of one command: from the moment when its client asks, over the messages about its slot, to the answer."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 import click
@@ -38,7 +38,9 @@ class Way(msgspec.Struct, frozen=True):
     steps: list[Step]
 
 
-def tell(apis: Mapping[NodeId, NodeApi]) -> dict[NodeId, tuple[int, Reels]]:
+def tell(
+    apis: Mapping[NodeId, NodeApi], what: Callable[[NodeApi], Reels] = NodeApi.minute
+) -> dict[NodeId, tuple[int, Reels]]:
     """What all nodes that answer have noted, and how many microseconds the clock of each is ahead of ours.
 
     Raises:
@@ -49,7 +51,7 @@ def tell(apis: Mapping[NodeId, NodeApi]) -> dict[NodeId, tuple[int, Reels]]:
     def ask(api: NodeApi) -> tuple[int, Reels]:
         clock = compare_clocks(api, ahead_ns)
         is_ours = abs(clock.offset_ns) <= clock.uncertainty_ns
-        return 0 if is_ours else clock.offset_ns // 1000, api.reels()
+        return 0 if is_ours else clock.offset_ns // 1000, what(api)
 
     answers = ask_all(apis.values(), ask)
     told = {node: answer for node, answer in answers.items() if not isinstance(answer, NodeError)}
@@ -76,7 +78,7 @@ def trace(apis: Mapping[NodeId, NodeApi], wanted: str, *, is_slowest: bool) -> W
     Raises:
         NodeError: no node answers, or none remembers such a command.
     """
-    reels = [(reel.start - ahead, reel) for ahead, told in tell(apis).values() for reel in told.reels]
+    reels = [(reel.start - ahead, reel) for ahead, told in tell(apis, NodeApi.reels).values() for reel in told.reels]
     asked: dict[tuple[str, int], list[tuple[int, int]]] = {}
     answered: dict[tuple[str, int], tuple[int, int, int]] = {}
     for start, reel in reels:

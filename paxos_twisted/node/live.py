@@ -2,7 +2,7 @@
 
 A node tells only what itself has noted. The page asks all nodes some times a second, as `paxosctl` does, and puts
 their reels together; so it goes on when the node dies from which it came. Each reel is made once, for all who look,
-and only if somebody does.
+and only if somebody does. For those who ask afterwards, there is a sample of each second of the last minute.
 """
 
 import time
@@ -28,6 +28,8 @@ REEL_S: Final = 0.1
 REELS_BYTES_MAX: Final = 1024 * 1024
 """Reels are kept for those who come later, or ask seldom: a minute of an idle node, some seconds of a busy one."""
 
+SAMPLES_KEPT: Final = 61
+"""One for each second, so a whole minute. A sample takes some 5 KB, and twenty times as much when leaders change."""
 
 MICROSECONDS_DIGITS_MAX: Final = 20
 
@@ -43,6 +45,16 @@ class Live:
         self._reels: deque[tuple[int, bytes]] = deque()  # (end, JSON)
         self._bytes = 0
         self._made = 0.0
+        self._samples: deque[bytes] = deque(maxlen=SAMPLES_KEPT)  # JSON
+        self._second = 0
+
+    def on_tick(self) -> None:
+        """Keep a sample when a second of the date has ended: so all nodes do it together."""
+        before, self._second = self._second, date_ns(time.monotonic_ns()) // 1_000_000_000
+        if self.tape is not None and self._second != before:
+            if self._second < before:  # the clock was set back
+                self._samples.clear()
+            self._samples.append(msgspec.json.encode(self.tape.sample()))
 
     def pages(self) -> dict[str, Page]:
         """By their names."""
@@ -63,7 +75,10 @@ class Live:
 
     def reels(self, request: Request) -> Reply:
         """The reels that ended after ?after=…, in microseconds since 1970. Who asks for the first time gets all events,
-        too. Only pages of this cluster may read them."""
+        too. With ?minute=1: the samples instead. Only pages of this cluster may read them."""
+        if self.tape is not None and b"minute" in (request.args or {}):
+            newest = self.tape.sample(goes_on=True)
+            return self._reply(request, newest.end, [*self._samples, msgspec.json.encode(newest)], has_story=True)
         word = (request.args or {}).get(b"after", [b"0"])[0]
         after = int(word) if word.isdigit() and len(word) < MICROSECONDS_DIGITS_MAX else 0
         now = self._clock.seconds()
@@ -74,8 +89,12 @@ class Live:
         if after > now_us:  # the clock was set back
             after = self._reels[-1][0] - 1 if self._reels else 0
         told_us = now_us if self.tape is None else self._reels[-1][0]
-        reels = b",".join(reel for end, reel in self._reels if end > after)
-        story = b"[]" if after or self.tape is None else msgspec.json.encode(self.tape.story())
+        return self._reply(request, told_us, [reel for end, reel in self._reels if end > after], has_story=not after)
+
+    def _reply(self, request: Request, told_us: int, told: list[bytes], *, has_story: bool) -> Reply:
+        """See `Reels`."""
+        now_us, reels = date_ns(time.monotonic_ns()) // 1000, b",".join(told)
+        story = msgspec.json.encode(self.tape.story() if has_story and self.tape is not None else [])
         trouble = msgspec.json.encode("" if self.tape is None else trouble_of(self.tape.faults()))
         body = b'{"now":%d,"told":%d,"trouble":%s,"story":%s,"reels":[%s]}' % (now_us, told_us, trouble, story, reels)
         return Reply(200, "application/json", body, self._sharing(request))

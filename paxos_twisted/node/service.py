@@ -318,6 +318,7 @@ class NodeService(MultiService):
         if self.parts is not None:
             self.parts.clients.reassure()
             self._tell_of_room(self.parts.driver.has_room)
+        self.live.on_tick()
 
     def _tell_of_room(self, has_room: bool) -> None:
         if has_room is not self._has_room:

@@ -1,6 +1,7 @@
 """The last messages, events and calls of a node, for the live page, which makes a film of those of all nodes.
 
-It always runs, so that one can look at what happened a moment ago. So it notes numbers; words are made for who looks.
+It always runs, so that one can look at what happened a moment ago. So it notes numbers; words are made for who looks,
+and once a second for a sample.
 """
 
 import time
@@ -20,6 +21,7 @@ from paxos_twisted.limits import LIMITS
 from paxos_twisted.net.faults import format_rule
 from paxos_twisted.net.peers import PeerLinks
 from paxos_twisted.node.assemble import Parts
+from paxos_twisted.node.sample import ROWS_MAX, Gap, Noted, some_calls, some_messages
 from paxos_twisted.observe.film import Event, role_of
 from paxos_twisted.observe.happenings import Happening, Happenings
 from paxos_twisted.observe.kinds import FAMILY, NUMBERED, fields_of, kind_of
@@ -31,11 +33,15 @@ from paxos_twisted.wire.client import Read
 MESSAGES_KEPT: Final = 20_000
 """A second or two of a node at full load, some minutes of an idle one. They take 4 MB."""
 
-MESSAGES_AT_ONCE: Final = 1_000
-"""In one reel, which takes some 3 ms to make. When there are more, the newest are told, and as many older ones that are
-no heartbeats."""
+CALLS_KEPT: Final = 10_000
+"""More than a second has."""
 
-CALLS_KEPT: Final = 2_000
+CALL_NS: Final = 10_000_000
+SECOND_NS: Final = 1_000_000_000
+"""While nobody looks, one call is noted for each `CALL_NS`. What is not used of that is saved up for a second."""
+
+RARE: Final = ("election", "phase 1")
+"""Families of messages around which a sample keeps all others."""
 
 CLIENTS_SHOWN: Final = 8
 """Of many more clients only some are shown: those with the lowest ids, so that all nodes choose the same ones."""
@@ -53,6 +59,8 @@ lost is no news by itself; but if the page does not reach the node either, that 
 SHOWN_ANYWAY: Final = frozenset({"link_up", "link_lost", "joined", "leader"})
 """Events that the pictures tell, or other events."""
 
+Mark = tuple[int, tuple[str, int, int]]
+"""A moment, and the node's role, leader and round then."""
 
 log = Logger()
 
@@ -67,12 +75,13 @@ class Tape:
         self._port = parts.clients
         self._happenings = happenings
         self._engine = driver.engine
-        self._role = self._role_now()
+        self._told = self._sampled = time.monotonic_ns(), self._role_now()  # where the next reel and sample begin
+        self._turns: deque[int] = deque(maxlen=ROWS_MAX)  # when rare messages came or left
         self._messages: deque[tuple[int, NodeId | tuple[NodeId, ...], Any, int | None]]
         self._messages = deque(maxlen=MESSAGES_KEPT)
-        self._calls: deque[tuple[int, int, int, int | None]] = deque(maxlen=CALLS_KEPT)
+        self._calls: deque[Noted] = deque(maxlen=CALLS_KEPT)
         self._open: dict[int, list[int]] = {}  # client -> seq of its newest calls that have no answer
-        self._told_ns = time.monotonic_ns()
+        self._due_ns = 0  # no calls are noted before
         self._links = links
         self._listen(links)
         parts.clients.listener = self
@@ -81,7 +90,7 @@ class Tape:
 
     def _listen(self, links: PeerLinks) -> None:
         """Note each message. This is done some thousand times a second, so it is written for speed."""
-        keepers = {kind: _keeper(kind) for kind in links.kinds}
+        keepers = {kind: _keeper(kind, self._turns.append) for kind in links.kinds}
         note, engine, receive, now_ns = self._messages.append, self._engine, links.receive, time.monotonic_ns
 
         def sent(receivers: tuple[NodeId, ...], message: Any) -> None:
@@ -106,15 +115,21 @@ class Tape:
         """A client has connected: maybe another node did not answer it."""
         if client & OWN_MAX <= self._highest():
             self._calls.append((time.monotonic_ns(), client, -1, None))
+            self._due_ns = 0  # what it asks next ends its wait
 
     def _highest(self) -> int:
         port = self._port  # who only reads has no session
         return OWN_MAX // max(len(port.callers) // CLIENTS_SHOWN, len(port.streams) // CLIENTS_SHOWN, 1)
 
     def on_asked(self, calls: Sequence[Any]) -> None:
-        """Clients ask for something."""
-        waiting, highest, now_ns = self._open, self._highest(), time.monotonic_ns()
+        """Clients ask for something. Of the calls that one of them makes at once, the first stands for all."""
+        now_ns = time.monotonic_ns()
+        if now_ns < self._due_ns:
+            return
+        waiting, highest, client = self._open, self._highest(), None
         for call in calls:
+            if call.client == client:
+                continue
             client = call.client
             if client & OWN_MAX <= highest:
                 mine = waiting.get(client)
@@ -126,6 +141,8 @@ class Tape:
                     del mine[0]
                 mine.append(call.seq)
                 self._calls.append((now_ns, client, call.seq, None))
+                if now_ns > self._told[0] + SECOND_NS:
+                    self._due_ns = max(self._due_ns, now_ns - SECOND_NS) + CALL_NS
 
     def on_answered(self, calls: Sequence[Any]) -> None:
         """These are answered, wherever they were asked. What a client has asked before, it has given up, or its answer
@@ -151,14 +168,27 @@ class Tape:
     # Telling
 
     def reel(self) -> Reel:
-        """What was noted since the last one."""
-        end_ns = time.monotonic_ns()
-        start_ns, self._told_ns = self._told_ns, end_ns
-        rows = _since(start_ns, self._messages)
-        if len(rows) > MESSAGES_AT_ONCE:  # nobody has looked for long; heartbeats would be most of it
-            others = [row for row in rows[:-MESSAGES_AT_ONCE] if FAMILY.get(type(row[2])) != "heartbeat"]
-            rows = others[-MESSAGES_AT_ONCE:] + rows[-MESSAGES_AT_ONCE:]
-        calls = _since(start_ns, self._calls)
+        """What was noted since the last one. Of much, the newest messages, and as many older ones that are no
+        heartbeats."""
+        start, self._told = self._told, (time.monotonic_ns(), self._role_now())
+        rows = _since(start[0], self._messages)
+        if len(rows) > ROWS_MAX:  # nobody has looked for long; heartbeats would be most of it
+            others = [row for row in rows[:-ROWS_MAX] if FAMILY.get(type(row[2])) != "heartbeat"]
+            rows = others[-ROWS_MAX:] + rows[-ROWS_MAX:]
+        return self._reel(start, self._told, rows, _since(start[0], self._calls)[-2 * ROWS_MAX :], [])
+
+    def sample(self, *, goes_on: bool = False) -> Reel:
+        """Some of what was noted since the last sample. `goes_on`: the next one will tell of this time, too."""
+        start, end = self._sampled, (time.monotonic_ns(), self._role_now())
+        if not goes_on:
+            self._sampled = end
+        suspicions = [one.time_ns for one in self._happenings.since(start[0]) if one.event == "suspected"]
+        turns = [*suspicions, *(turn_ns for turn_ns in self._turns if turn_ns > start[0])]
+        rows, gaps = some_messages(_since(start[0], self._messages), start[0], turns)
+        return self._reel(start, end, rows, some_calls(_since(start[0], self._calls), gaps), gaps)
+
+    def _reel(self, start: Mark, end: Mark, rows: list[Any], calls: list[Noted], gaps: list[Gap]) -> Reel:
+        start_ns, end_ns = start[0], end[0]
         port, ahead_ns = self._port, date_ns(0)
         kinds: dict[type, int] = {}
         messages: list[Any] = []
@@ -179,7 +209,7 @@ class Tape:
             end=(end_ns + ahead_ns) // 1000,
             kinds=[kind_of(kind) for kind in kinds],
             messages=messages,
-            roles=self._roles(happenings, start_ns, end_ns),
+            roles=self._roles(happenings, start, end),
             decided=decided,
             events=self._events(happenings, start_ns),
             calls=[((at_ns - start_ns) // 1000, _name(client), seq, ends) for at_ns, client, seq, ends in calls],
@@ -188,6 +218,7 @@ class Tape:
                 count for (_, outcome), count in port.metrics.client_requests.items() if outcome in ("ok", "rejected")
             ),
             clients=len(port.streams),
+            gaps=[((from_ns - start_ns) // 1000, (to_ns - start_ns) // 1000) for from_ns, to_ns in gaps],
         )
 
     def faults(self) -> list[str]:
@@ -202,8 +233,8 @@ class Tape:
         events = (self._event(one, zero_ns) for one in happenings)
         return [event for event in events if event is not None]
 
-    def _roles(self, happenings: list[Happening], start_ns: int, end_ns: int) -> list[tuple[int, str, int, int]]:
-        roles = [(0, *self._role)]
+    def _roles(self, happenings: list[Happening], start: Mark, end: Mark) -> list[tuple[int, str, int, int]]:
+        start_ns, roles = start[0], [(0, *start[1])]
         for one in happenings:
             at = (one.time_ns - start_ns) // 1000
             if one.event in ("campaign", "phase1"):
@@ -211,8 +242,7 @@ class Tape:
             elif one.event == "leader":
                 leads = one.peer == self._node
                 roles.append((at, "leader" if leads else "follower", one.peer or NO_NODE, one.rnd or NO_ROUND))
-        self._role = self._role_now()
-        return [*roles, ((end_ns - start_ns) // 1000, *self._role)]
+        return [*roles, ((end[0] - start_ns) // 1000, *end[1])]
 
     def _role_now(self) -> tuple[str, int, int]:
         engine = self._engine
@@ -240,13 +270,19 @@ def _name(client: int) -> str:
     return f"{client:016x}"[:4]
 
 
-def _keeper(kind: type) -> Callable[[Any], tuple[Any, ...]] | None:
+def _keeper(kind: type, on_turn: Callable[[int], None]) -> Callable[[Any], tuple[Any, ...]] | None:
     """What to keep of a message: None: itself; else its type and numbers, without the commands that it carries, or its
-    words."""
+    words. `on_turn` is told the time of each rare one."""
+
+    def in_words(message: Any) -> tuple[Any, ...]:
+        if FAMILY.get(kind) in RARE:
+            on_turn(time.monotonic_ns())
+        return kind, _words(message)
+
     if kind in UNSEEN:
         return _forget
     if FAMILY.get(kind) not in NUMBERED:
-        return lambda message: (kind, _words(message))
+        return in_words
     carries = {"values", "body"} & set(kind.__struct_fields__)  # type: ignore[attr-defined]
     return _numbers(kind) if carries and kind is not Learn else None  # a Learn never leaves a node with its values
 

@@ -249,6 +249,14 @@ class NodeApi:
         """
         return self._decoded("/reels", Reels)
 
+    def minute(self) -> Reels:
+        """The same of the whole last minute; of busy seconds only a sample.
+
+        Raises:
+            NodeError: it does not answer, or knows no such page.
+        """
+        return self._decoded("/reels?minute=1", Reels)
+
     def metrics(self) -> str:
         """The metrics in Prometheus' text format.
 

@@ -31,6 +31,8 @@ class Reel(msgspec.Struct, frozen=True):
     """That clients have got here since the node was started."""
     clients: int
     """That are connected here."""
+    gaps: list[tuple[int, int]] = []
+    """(from, to): only in a sample. Messages and quick calls of these times are left out."""
 
 
 class Reels(msgspec.Struct, frozen=True):

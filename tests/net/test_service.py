@@ -5,6 +5,7 @@ import socket
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -16,6 +17,7 @@ from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, BankOp, Bank
 from paxos_twisted.config.config import Config, parse
 from paxos_twisted.core.command import Command
 from paxos_twisted.core.engine import DiskState
+from paxos_twisted.core.multipaxos.messages import Learn, Prepare
 from paxos_twisted.net import dial
 from paxos_twisted.net.faults import FaultError
 from paxos_twisted.node import watch
@@ -23,8 +25,9 @@ from paxos_twisted.node.extras import NO_EXTRAS, Extras
 from paxos_twisted.node.orders import Orders
 from paxos_twisted.node.service import NodeService, make_node
 from paxos_twisted.observe.http import Refusal
+from paxos_twisted.observe.reel import Reels
 from paxos_twisted.storage.errors import StoreNotEmpty
-from paxos_twisted.types import NO_NODE, ClientId
+from paxos_twisted.types import NO_NODE, ClientId, NodeId, Round, Slot
 from paxos_twisted.wire.client import Answer, NoLeader, ProtocolError, Redirect, Refused, Unknown
 from paxos_twisted.wire.frames import FrameReader, frame
 from paxos_twisted.wire.handshake import ClientWelcome, Rejected
@@ -217,6 +220,34 @@ def test_the_live_page_knows_what_a_client_has_given_up(cluster: Cluster) -> Non
     client.deposit(5000)
     client.result()
     assert tape.reel().waiting == []
+
+
+def test_a_node_remembers_an_election_after_a_minute_of_full_load(cluster: Cluster) -> None:
+    cluster.start(1, 2, 3, first_start=True)
+    cluster.until_ready()
+    node = cluster.nodes[cluster.leader]
+    assert node.parts is not None
+    live, note = node.live, node.parts.links.on_send[0]
+
+    def minute(seconds: int) -> tuple[set[str], int]:
+        for _ in range(seconds):
+            for slot in range(1000):
+                note((NodeId(1),), learn(slot))
+            live._second -= 1
+            live.on_tick()
+        body = live.reels(Mock(args={b"minute": [b"1"]}, getHeader=lambda name: None)).body
+        assert isinstance(body, bytes)
+        return {kind.name for reel in msgspec.json.decode(body, type=Reels).reels for kind in reel.kinds}, len(body)
+
+    def learn(slot: int) -> Learn:
+        return Learn(cluster.leader, Slot(slot), Round(1))
+
+    live._samples.clear()  # however long the start has taken
+    note((NodeId(1),), Prepare(cluster.leader, Slot(0), Round(1)))
+    kinds, size = minute(58)
+    assert kinds >= {"Prepare", "Learn"}
+    assert size < 500_000
+    assert "Prepare" not in minute(4)[0]
 
 
 def test_a_follower_redirects_on_connecting_and_on_request(cluster: Cluster) -> None:
