@@ -81,6 +81,8 @@ export class Film {
   patience = 10;
   /** Only in a live film: how many answers clients got, and since when, whenever a node told it. */
   readonly answers: { t: number; since: number; count: number }[] = [];
+  /** Only in a recorded film of a busy cluster: of these times a node has kept no messages. */
+  readonly gaps: { t: number; to: number; node: number }[] = [];
   /** Only in a live film: the date of its moment 0, in ms since 1970. */
   date = 0;
   private readonly leaders = new Map<number, number>(); // round -> who has led in it
@@ -134,6 +136,7 @@ export class Film {
   }
 
   call(call: Call): void { put((this.byClient[call.client] ??= []), call); }
+  skip(node: number, t: number, to: number): void { put(this.gaps, { t, to, node }); }
   happen(event: Event): void { put(this.file.events, event); }
 
   learnPatience(): void {
@@ -249,6 +252,8 @@ export function chain(message: Message): Set<Message> {
   while (open.length) for (const one of open.pop()!.effects) if (!found.has(one)) { found.add(one); open.push(one); }
   return found;
 }
+
+export const quoted = (text: string) => text.replace(/"([^"]*)"/g, "“$1”");
 
 export function says({ kind, slot, count, rnd, a }: Message): string {
   const places: Record<string, unknown> = {

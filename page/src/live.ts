@@ -12,6 +12,7 @@ interface Reel {
   events: Event[];
   calls: [t: number, client: string, seq: number, slot: number | null][];
   waiting: string[]; answers: number; clients: number;
+  gaps?: [from: number, to: number][];
 }
 
 export interface Told { now: number; told: number; trouble: string; story: Event[]; reels: Reel[] }
@@ -38,6 +39,7 @@ interface Source {
   isGone: boolean; isSilent: boolean; // nobody listens there; somebody does, and does not answer
   offset: number | null; doubt: number; // its clock less ours, and how wrong that may be
   answers: number; clients: number; waiting: Set<string>;
+  adu: number; // at the end of its last reel
 }
 
 const ASK_MS = 100, ASK_DEAD_MS = 400;
@@ -46,6 +48,7 @@ const PATIENCE_MS = 700; // then the film goes on without a node that does not a
 const DELAY_MS = 300; // "now" is so long ago: then all nodes have told of it
 const KEPT_MS = 180_000, MESSAGES_KEPT = 60_000;
 const LOST_MS = 500; // a message that has not come by then
+const LATE_MS = 50; // one that was sent so shortly before a gap may have come in it
 const USUAL_MS = 0.2; // on its way, where only one end is known
 const PLACES = 12;
 
@@ -74,7 +77,7 @@ export class Live {
   constructor(file: FilmFile, ask: Ask | null = fetched) {
     this.film = new Film(file);
     this.sources = Object.entries(file.live!).map(([node, url]) => ({
-      node: Number(node), url, after: 0, told: -Infinity, heard: 0, asked: null, isGone: false, isSilent: false, offset: null, doubt: 0, answers: -1, clients: 0, waiting: new Set(),
+      node: Number(node), url, after: 0, told: -Infinity, heard: 0, asked: null, isGone: false, isSilent: false, offset: null, doubt: 0, answers: -1, adu: -1, clients: 0, waiting: new Set(),
     }));
     if (ask) for (const source of this.sources) void this.listen(source, ask);
   }
@@ -168,9 +171,13 @@ export class Live {
     }
     for (const [t, client, seq, slot] of reel.calls) add(t, 3, (t) => this.call(t, node, client, seq, slot));
     for (const event of reel.events) add(event.t, 4, (t) => this.tell({ ...event, t }));
-    const count = reel.answers - source.answers;
+    for (const [from, to] of reel.gaps ?? []) film.skip(node, start + from / 1000, start + to / 1000);
+    const adu = reel.decided.at(-1)![1], { told } = film.file, leader = reel.roles[0]![2];
+    const isUntold = told && leader > 0 && !told[leader] && !film.file.leaderless; // a dead leader knew and has answered what was decided
+    if (isUntold) for (const [t, adu] of reel.decided) add(t, 0, (t) => { if (adu > film.adu(leader, t)) film.reach(leader, t, adu); });
+    const count = reel.answers - source.answers || (isUntold ? Math.max(0, adu - source.adu) / Object.keys(told).length : 0);
     if (source.answers >= 0 && count) add(reel.end - reel.start, 5, (t) => film.answers.push({ t, since: start, count: count > 0 ? count : reel.answers }));
-    source.answers = reel.answers; source.clients = reel.clients; source.waiting = new Set(reel.waiting);
+    source.answers = reel.answers; source.adu = adu; source.clients = reel.clients; source.waiting = new Set(reel.waiting);
     source.after = reel.end;
   }
 
@@ -242,7 +249,8 @@ export class Live {
       if (message.came === Infinity) {
         const receiver = this.sources.find((source) => source.node === message.dst)!;
         if (message.t > until - LOST_MS || (!receiver.isGone && message.t > receiver.told)) break;
-        const isUnknown = film.state(message.dst, until).role === "down" && film.state(message.dst, message.t).role !== "down";
+        const hasDied = film.state(message.dst, until).role === "down" && film.state(message.dst, message.t).role !== "down";
+        const isUnknown = hasDied || film.gaps.some((gap) => gap.node === message.dst && gap.t < message.t + LATE_MS && message.t < gap.to);
         this.end(message, message.t + USUAL_MS, !isUnknown);
         const waiting = this.sent.get(key)?.filter((other) => other !== message);
         if (waiting?.length) this.sent.set(key, waiting); else this.sent.delete(key);

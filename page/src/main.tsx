@@ -3,7 +3,7 @@ import { computed, effect, signal, untracked } from "@preact/signals";
 import { render } from "preact";
 import { useEffect, useRef } from "preact/hooks";
 import { dark } from "./colours";
-import { CLIENT, Film, says, type Call, type Event, type FilmFile, type Message } from "./film";
+import { CLIENT, Film, quoted, says, type Call, type Event, type FilmFile, type Message } from "./film";
 import { ENGINES, Gallery, type Entry } from "./gallery";
 import { Help, isHelp, toggleHelp } from "./help";
 import { drawLanes, moment } from "./lanes";
@@ -12,14 +12,14 @@ import { drawLog, drawProof, drawSlot } from "./log";
 import { OwnOrders } from "./orders";
 import { PARTS } from "./parts";
 import { link, place } from "./server";
-import { drawStage, ROLES } from "./stage";
+import { doing, drawStage } from "./stage";
 import { backwards, calm, chosen, film, follow, follows, go, hidden, linked, live, playing, query, speed, t, watch } from "./state";
 import { drawTimeline } from "./timeline";
 
 const shade = signal(0);
 dark.addEventListener("change", () => shade.value++);
 
-let entries: Entry[] | null = null; // if this is the list of films
+let entries: Entry[] | null = null; // if this is the gallery
 let parts: string[] = []; // of the server, if this is its page
 
 function open(): void {
@@ -95,25 +95,28 @@ function serving(f: Film, now: number): string {
 
 /** What clients notice, when nobody waits. */
 function served(f: Film, now: number): string {
-  if (!f.file.live) return "Every client is served.";
+  if (f.file.kept && f.file.calls.some((call) => call.t <= now && (call.to ?? Infinity) > now)) return "A client waits."; // until the player moves
+  if (!f.file.live) return f.file.calls.length ? "Every client is served." : "";
   if (f.file.told) return Array.from({ length: f.file.clients }, (_, client) => f.isHere(client, now)).some(Boolean) ? "Every client is served." : "";
   const answers = f.answers.reduce((sum, told) => sum + (told.t > now - 1000 && told.t <= now ? told.count : 0), 0);
   return answers ? `${answers.toLocaleString("en")} answer${answers > 1 ? "s" : ""} a second.` : f.answers.some((told) => told.count && Math.abs(told.t - now) < 10_000) ? "" : "No client asks for anything."; // a slow page hears of answers late
 }
+
+const COUNTS = ["Two", "Three", "Four", "Five", "Six", "Seven", "Eight", "Nine"]; // a digit would be taken for a node
 
 function Headline() {
   const f = film.value!, now = t.value, lead = f.leader(now);
   const down = f.file.nodes.filter((node) => f.state(node, now).role === "down");
   const silent = f.file.nodes.filter((node) => f.state(node, now).role === "frozen");
   const waits = Array.from({ length: f.file.clients }, (_, client) => f.waits(client, now)).filter((ms) => ms > f.patience);
-  if (f.file.rule) return <header><h1><span>Why this rule is needed. </span>{f.file.rule}</h1><p class="clock">{f.file.events.filter((event) => event.t <= now).length}<small>&nbsp;of {f.file.events.length}</small></p></header>;
+  if (f.file.rule) return <header><h1><span>Why this rule is needed: </span>{f.file.rule}</h1><p class="clock">{f.file.events.filter((event) => event.t <= now).length}<small>&nbsp;of {f.file.events.length}</small></p></header>;
   const isBroken = f.file.events.some((event) => event.kind === "broken" && event.t <= now);
   if (f.file.claim || isBroken) return <header><h1>{f.file.claim || <b class="fault">The cluster has broken its word.</b>}</h1><p class="clock">{Math.round(now - f.file.start)}<small> ms</small></p></header>;
   return (
     <header>
       <h1>{f.file.leaderless && lead ? serving(f, now) : lead ? <>Node <b class={`n${lead}`}>{lead}</b> leads.</> : <b class="fault">Nobody leads.</b>}{" "}
         <span>{down.length ? `${named(down)} down. ` : silent.length ? "" : "All nodes are up. "}{silent.length ? `${named(silent)} silent. ` : ""}
-          {waits.length ? `${waits.length === 1 ? "One client waits" : `${waits.length} clients wait`}, ${Math.round(Math.max(...waits))} ms so far.` : lead ? served(f, now) : ""}</span></h1>
+          {waits.length ? `${waits.length === 1 ? "One client waits" : `${COUNTS[waits.length - 2] ?? waits.length} clients wait`}, ${Math.round(Math.max(...waits))} ms so far.` : lead ? served(f, now) : ""}</span></h1>
       <p class="clock">{f.file.live ? moment(f, now, 1000) : <>{Math.round(now - f.file.start)}<small> ms</small></>}</p>
     </header>
   );
@@ -144,7 +147,7 @@ const shown = (family: string) => !!film.value!.file.live || film.value!.file.ki
 /** What the pictures show, for those who do not see them. */
 function InWords() {
   const f = film.value!, now = t.value;
-  return <ul class="unseen">{f.file.nodes.map((node) => <li>{f.name(node)} {f.file.claim ? ROLES[f.state(node, now).role] ?? "runs" : f.state(node, now).role === "leader" ? (f.file.leaderless ? "serves" : "leads") : ROLES[f.state(node, now).role] ?? "follows"}.</li>)}</ul>;
+  return <ul class="unseen">{f.file.nodes.map((node) => <li>{f.name(node)} {doing(f, node, now)}.</li>)}</ul>;
 }
 
 const spoken = signal(""); // the newest event of a live film, for screen readers: one in two seconds is enough
@@ -177,7 +180,7 @@ function Story() {
     <ol class="story" ref={list}>
       {events.map((event, i) => (
         <li key={i} class={`${event.kind} ${i === current ? "current" : i > current ? "later" : ""}`}>
-          <button onClick={() => { go(event.t); chosen.value = null; }}><time>{f.file.rule ? i + 1 : since(f, event.t)}</time><span>{event.text.replace(/"([^"]*)"/g, "“$1”")}</span></button>
+          <button onClick={() => { go(event.t); chosen.value = null; }}><time>{f.file.rule ? i + 1 : since(f, event.t)}</time><span>{quoted(event.text)}</span></button>
         </li>
       ))}
     </ol></>
@@ -208,11 +211,14 @@ function Chosen() {
 
 const SPEEDS: [number, string][] = [[5, "Very slow"], [20, "Slow"], [100, "Quick"], [1000, "Real time"]];
 
-function step(way: 1 | -1): void {
+/** When the next event is, or the one before. */
+function beside(way: 1 | -1): number {
   const f = film.value!, times = f.file.events.map((event) => event.t).filter((time) => time >= f.file.start);
   const next = way > 0 ? times.find((time) => time > t.value) : times.findLast((time) => time < t.value);
-  go(next ?? (way > 0 ? f.file.end : f.file.start));
+  return next ?? (way > 0 ? f.file.end : f.file.start);
 }
+
+const step = (way: 1 | -1) => go(beside(way));
 
 function turn(): void {
   const { start, end } = film.value!.file;
@@ -278,6 +284,7 @@ function far(a: { x0: number; y0: number; x1: number; y1: number }, x: number, y
 
 const within = (time: number) => Math.max(film.value!.file.start, Math.min(film.value!.file.end, time));
 
+const CALM_MS = 2000;
 let before = 0, moved = 0;
 function tick(now: number): void {
   const one = live.value;
@@ -287,7 +294,12 @@ function tick(now: number): void {
       t.value = one.now(); moved = now; }
   }
   const f = film.value;
-  if (f && playing.value && !follows.value) {
+  if (f && playing.value && !follows.value && calm.matches && f.file.from === undefined) { // from event to event, then
+    if (now - moved > CALM_MS) {
+      t.value = beside(backwards.value ? -1 : 1); moved = now;
+      if (t.value === (backwards.value ? f.file.start : f.file.end)) go(t.value);
+    }
+  } else if (f && playing.value && !follows.value) {
     t.value = within(t.value + ((now - before) / 1000) * (backwards.value ? -speed.value : speed.value));
     if (t.value === (backwards.value ? f.file.start : f.file.end)) go(t.value);
   }

@@ -1,9 +1,9 @@
 // A cluster that one plays with: lessons, and the game in which one is the network. The server plays it, see game.py.
 import { signal } from "@preact/signals";
-import { Film, type FilmFile } from "./film";
+import { Film, quoted, type FilmFile } from "./film";
 import type { Part } from "./parts";
 import { connect, link, place } from "./server";
-import { ROLES } from "./stage";
+import { doing } from "./stage";
 import { calm, chosen, film, go, playing, speed, t } from "./state";
 
 interface Told {
@@ -74,7 +74,6 @@ function Tasks(props: { done: number; next: string | null }) {
 function Side(props: { part: string }) {
   const { film: { kept = [] }, title, text, tasks, harm, can, more } = told.value!, f = film.value!, now = t.value, done = playing.value ? seen.value : told.value!.done;
   const at = choices.value.findIndex(([name]) => name === place.value[2]), next = choices.value[at + 1];
-  const does = (node: number) => { const { role } = f.state(node, now); return role === "leader" ? (f.file.leaderless ? "serves" : f.leader(now) === node ? "leads" : ROLES[role]) : ROLES[role] ?? "follows"; };
   return (
     <div class="game">
       <h2>{title}</h2>
@@ -85,11 +84,11 @@ function Side(props: { part: string }) {
       {!harm && <>
         {f.file.kept && <h3>{kept.length ? "On their way" : "No message is on its way"}</h3>}
         <ol>{kept.map(([number, src, dst, kind, says]) => (
-          <li key={number}><span><b class={`n${src}`}>{kind}</b> {src} → {dst}<small>{says}</small></span>
+          <li key={number}><span><b class={`n${src}`}>{kind}</b> {src} → {dst}<small>{quoted(says)}</small></span>
             {["deliver", "lose"].map((one) => <button aria-label={`${WORDS[one]} the ${kind} from node ${src} to node ${dst}`} onClick={() => order(`${one} ${number}`)}>{WORDS[one]}</button>)}</li>))}</ol>
         <h3>Nodes</h3>
         <ol>{can.map(([node, orders]) => (
-          <li key={`node ${node}`}><span><b class={`n${node}`}>Node {node}</b> {does(node)}</span>{orders.map((one) => <button aria-label={`${WORDS[one]}: node ${node}`} onClick={() => order(`${one} ${node}`)}>{WORDS[one]}</button>)}</li>))}</ol>
+          <li key={`node ${node}`}><span><b class={`n${node}`}>Node {node}</b> {doing(f, node, now)}</span>{orders.map((one) => <button aria-label={`${WORDS[one]}: node ${node}`} onClick={() => order(`${one} ${node}`)}>{WORDS[one]}</button>)}</li>))}</ol>
         {more.map((one) => <button class="more" onClick={() => order(one)}>{WORDS[one]}</button>)}
       </>}
       <p class="unseen" role="status">{playing.value ? "" : f.file.events.findLast((event) => event.t >= f.file.from!)?.text}</p>

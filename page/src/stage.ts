@@ -2,8 +2,15 @@
 import { CLIENT, isOut, type Film, type Message } from "./film";
 import { palette } from "./colours";
 
-/** What a node does that does not lead the others. */
-export const ROLES: Record<string, string> = { down: "down", frozen: "silent", leader: "believes it leads", candidate: "wants to lead" };
+const ROLES: Record<string, string> = { down: "is down", frozen: "is silent", leader: "believes it leads", candidate: "wants to lead" };
+
+/** What a node does at a moment. */
+export function doing(film: Film, node: number, t: number): string {
+  const { role } = film.state(node, t), { claim, leaderless } = film.file, leader = film.leader(t);
+  if (role === "leader" && (leaderless || node === leader)) return leaderless ? "serves" : "leads";
+  return ROLES[role] ?? (claim ? "runs" : leader && !leaderless ? "follows" : "waits");
+}
+
 type Point = [x: number, y: number];
 const FONT = "'Inter Variable', system-ui, sans-serif";
 
@@ -87,9 +94,9 @@ export function drawStage(ctx: CanvasRenderingContext2D, film: Film, t: number, 
     ctx.font = `600 ${Math.round(r * (label.length > 2 ? 0.45 : 0.8))}px ${FONT}`; ctx.textAlign = "center"; ctx.textBaseline = "middle";
     ctx.fillText(label, x, y + 1);
     ctx.font = `500 12px ${FONT}`; ctx.fillStyle = down ? c.fault : c.soft;
-    const word = leaderless && isFull ? "serves" : node === leader ? (w < 320 ? "leads" : `leads in round ${state.rnd}`) : ROLES[state.role] ?? (film.file.claim ? "" : "follows");
+    const does = doing(film, node, t), word = does === "leads" && w >= 320 ? `leads in round ${state.rnd}` : does;
     const half = ctx.measureText(word).width / 2;
-    ctx.fillText(word, Math.max(half + 1, Math.min(w - half - 1, x)), y + (y < cy - 10 ? -r - 14 : r + 16));
+    ctx.fillText(word, Math.max(half + 1, Math.min(w - half - 1, x)), y + (y < cy - (w < 320 ? ring / 2 : 10) ? -r - 14 : r + 16));
   }
   // A client is full while it thinks, and hollow while it waits; red when it waits much longer than usual.
   for (let i = 0; i < clients; i++) {
