@@ -59,7 +59,12 @@ def _vote_before_durable(put: Any) -> None:
     _send_early(put, AcceptReply)
 
 
-@epaxos("epaxos-ballot-before-durable", "An answer to Prepare leaves only when the ballot is durable.", stress="limp")
+@epaxos(
+    "epaxos-ballot-before-durable",
+    "An answer to Prepare leaves only when the ballot is durable.",
+    stress="limp",
+    harm="A replica answers a Prepare before the ballot is on its disk. A crash would make it forget its word.",
+)
 def _ballot_before_durable(put: Any) -> None:
     _send_early(put, PrepareReply)
 
@@ -79,7 +84,11 @@ def _instance_reused(put: Any) -> None:
     _send_early(put, PreAccept)
 
 
-@epaxos("epaxos-own-accept-late", "A replica handles its own Accept in the step in which it sends it. [rule 67]")
+@epaxos(
+    "epaxos-own-accept-late",
+    "A replica handles its own Accept in the step in which it sends it. [rule 67]",
+    harm="A replica proposes two different values for one instance in one ballot.",
+)
 def _own_accept_late(put: Any) -> None:
     handle, on_tick = Acceptor.handle_accept, EPaxos.on_tick
     late: dict[Acceptor, list[Accept]] = {}
@@ -136,7 +145,12 @@ def _minority_accepts(put: Any) -> None:
     put(Proposal, "next_step", mutated)
 
 
-@epaxos("epaxos-preaccept-recomputed", "The first answer to a PreAccept is final: a repeated one gets the same.", 80)
+@epaxos(
+    "epaxos-preaccept-recomputed",
+    "The first answer to a PreAccept is final: a repeated one gets the same.",
+    80,
+    harm="A replica gives two different answers to one PreAccept. Its owner may count one, and a recovery the other.",
+)
 def _preaccept_recomputed(put: Any) -> None:
     handle = Acceptor.handle_pre_accept
 
@@ -183,6 +197,7 @@ def _accept_below_ballot(put: Any) -> None:
     "When a chosen replica is silent, the others are asked.",
     5,
     scenario="power-cut-elsewhere",
+    harm="The others wait for a silent replica, although there are enough without it.",
 )
 def _silent_peer_blocks(put: Any) -> None:
     put(Owner, "_ask_all", lambda self, proposal: None)
@@ -278,7 +293,12 @@ def _noop_whenever_possible(put: Any) -> None:
     put(Recovery, "_judge", mutated)
 
 
-@epaxos("epaxos-any-vote-recovered", "Recovery takes the vote of the highest ballot, not just any.", stress="limp")
+@epaxos(
+    "epaxos-any-vote-recovered",
+    "Recovery takes the vote of the highest ballot, not just any.",
+    stress="limp",
+    harm="A recovery is not told in which ballot a vote was cast, so it cannot find the newest one.",
+)
 def _any_vote_recovered(put: Any) -> None:
     handle = Acceptor.handle_prepare
 
@@ -311,7 +331,12 @@ def _restart_forgets(put: Any) -> None:
     put(replica, "restore", mutated)
 
 
-@epaxos("epaxos-rotten-answer-is-no-answer", "Who cannot read what it had answered keeps silent.", stress="rot")
+@epaxos(
+    "epaxos-rotten-answer-is-no-answer",
+    "Who cannot read what it had answered keeps silent.",
+    stress="rot",
+    harm="A replica has forgotten an instance of its own, and uses it again for another command.",
+)
 def _rotten_answer_is_no_answer(put: Any) -> None:
     put(replica, "check_usable", lambda lost, snapshot, applied, n: 0)
 

@@ -16,7 +16,12 @@ from paxos_twisted.lab.simulator.node import SimNode
 from paxos_twisted.storage.directory import FirstState
 
 
-@mutant("behind-a-seal", "Whatever is decided behind a seal is void.", scenario="lost-disk-replaced-multipaxos")
+@mutant(
+    "behind-a-seal",
+    "Whatever is decided behind a seal is void.",
+    scenario="lost-disk-replaced-multipaxos",
+    harm="A node applies commands that stand behind the seal. They do not fit its state, and it stops.",
+)
 def _behind_a_seal(put: Any) -> None:
     on_sealed = SimNode.on_sealed
 
@@ -64,17 +69,35 @@ def _counts_as_before(put: Any, role: Callable[[Any], Any]) -> None:
     put(SimNode, "_restore", mutated)
 
 
-@mutant("learner-counts-old-members", "A decision needs a majority of the new members.", scenario="shrink-and-grow")
+@mutant(
+    "learner-counts-old-members",
+    "A decision needs a majority of the new members.",
+    scenario="shrink-and-grow",
+    harm="Two of three members run: a majority. But the leader waits for three votes, as with five members. Nothing"
+    " is decided any more.",
+)
 def _learner_counts_old_members(put: Any) -> None:
     _counts_as_before(put, lambda engine: engine.learner)
 
 
-@mutant("proposer-counts-old-members", "Phase 1 needs a majority of the new members.", scenario="shrink-and-grow")
+@mutant(
+    "proposer-counts-old-members",
+    "Phase 1 needs a majority of the new members.",
+    scenario="shrink-and-grow",
+    harm="Two of three members promise: a majority. But candidates wait for three promises, as with five members. "
+    "Nobody leads any more.",
+)
 def _proposer_counts_old_members(put: Any) -> None:
     _counts_as_before(put, lambda engine: engine.proposer)
 
 
-@mutant("election-counts-old-members", "An election needs a majority of the new members.", scenario="shrink-and-grow")
+@mutant(
+    "election-counts-old-members",
+    "An election needs a majority of the new members.",
+    scenario="shrink-and-grow",
+    harm="Two of three members run: a majority. But each waits for three supporters, as with five members. Nobody "
+    "leads any more.",
+)
 def _election_counts_old_members(put: Any) -> None:
     _counts_as_before(put, lambda engine: engine.leading.sticky)
 
@@ -96,7 +119,12 @@ def _keeps_old_records(put: Any) -> None:
     put(SimNode, "_restore", restoring)
 
 
-@mutant("old-votes-stay", "An epoch begins without votes.", scenario="lost-disk-replaced-multipaxos")
+@mutant(
+    "old-votes-stay",
+    "An epoch begins without votes.",
+    scenario="lost-disk-replaced-multipaxos",
+    harm="A node tells of votes of the old epoch as if they were of the new one. Void commands would come back.",
+)
 def _old_votes_stay(put: Any) -> None:
     _keeps_old_records(put)
 
@@ -137,7 +165,10 @@ def _sessions_end_with_epoch(put: Any) -> None:
 
 
 @mutant(
-    "leaves-at-once", "A node that leaves keeps the state for the next members.", scenario="members-change-multipaxos"
+    "leaves-at-once",
+    "A node that leaves keeps the state for the next members.",
+    scenario="members-change-multipaxos",
+    harm="The new members begin without the old state, and decide the first slots a second time.",
 )
 def _leaves_at_once(put: Any) -> None:
     enter = SimDisk.enter_epoch
@@ -167,7 +198,12 @@ def _id_is_enough(put: Any) -> None:
     put(SimNode, "_look_for_epoch", mutated)
 
 
-@mutant("removed-node-stays", "A node that the seal does not name takes part no more.", scenario="shrink-and-grow")
+@mutant(
+    "removed-node-stays",
+    "A node that the seal does not name takes part no more.",
+    scenario="shrink-and-grow",
+    harm="A node that is no member any more goes on as if it were one.",
+)
 def _removed_node_stays(put: Any) -> None:
     def mutated(*given: Any) -> Standing:
         return msgspec.structs.replace(standing_in(*given), is_member=True, forgotten="")
@@ -175,6 +211,11 @@ def _removed_node_stays(put: Any) -> None:
     put(simulated, "standing_in", mutated)
 
 
-@mutant("newer-epoch-ignored", "A node that has missed a seal asks those that are ahead.", scenario="shrink-and-grow")
+@mutant(
+    "newer-epoch-ignored",
+    "A node that has missed a seal asks those that are ahead.",
+    scenario="shrink-and-grow",
+    harm="A member that has missed the seal stays in the old epoch for ever.",
+)
 def _newer_epoch_ignored(put: Any) -> None:
     put(SimNode, "_look_for_epoch", lambda self: None)

@@ -164,7 +164,13 @@ def _promise_omits_decided(put: Any) -> None:
 
 
 @mutant(
-    "truncated-looks-empty", "A promise tells from which slot on the acceptor remembers.", 200, "snapshots", nodes=5
+    "truncated-looks-empty",
+    "A promise tells from which slot on the acceptor remembers.",
+    200,
+    "snapshots",
+    nodes=5,
+    harm="A node has deleted an old vote, and its promise does not say so. The candidate takes that slot for empty,"
+    " and may put another command there.",
 )
 def _truncated_looks_empty(put: Any) -> None:
     send_after = Outbox.send_after
@@ -258,6 +264,7 @@ def _new_commands_too_low(put: Any) -> None:
     "bound-bytes-forgotten",
     "What phase 1 has bound fills the window, so that all open votes fit one promise.",
     stress="frames",
+    harm="More is open than fits into one message. The cluster never gets past these slots.",
 )
 def _bound_bytes_forgotten(put: Any) -> None:
     take = Proposer._take_commands
@@ -419,7 +426,11 @@ def _install_lowers_round(put: Any) -> None:
     put(MultiPaxos, "on_installed", mutated)
 
 
-@mutant("deposed-answers-from-queue", "Clients are answered from applied slots only, never from a queue.")
+@mutant(
+    "deposed-answers-from-queue",
+    "Clients are answered from applied slots only, never from a queue.",
+    harm="A client is told that its command is done, although it was never decided.",
+)
 def _deposed_answers_from_queue(put: Any) -> None:
     def mutated(self: Driver, returned: Returned) -> None:
         commands = self.state.decoder.decode(array_of(returned.batch.body, returned.batch.count))
@@ -478,7 +489,13 @@ def _half_an_operation(put: Any) -> None:
     put(replicated, "undo", list.clear)
 
 
-@mutant("quota-at-any-time", "Whether the state is full is decided at the same places of the log.", 40, "quota")
+@mutant(
+    "quota-at-any-time",
+    "Whether the state is full is decided at the same places of the log.",
+    40,
+    "quota",
+    harm="One node refuses a command because the state is full, and another one does not.",
+)
 def _quota_at_any_time(put: Any) -> None:
     apply = ReplicatedState.apply
 

@@ -155,7 +155,11 @@ def _answers_before_commit(put: Any) -> None:
 
 
 @primary_backup(
-    "pb-epochs-not-told", "Who speaks for an old epoch is told so, and stops.", 5, scenario="pb-false-suspicion"
+    "pb-epochs-not-told",
+    "Who speaks for an old epoch is told so, and stops.",
+    5,
+    scenario="pb-false-suspicion",
+    harm="The old primary knows of a newer epoch, and still serves in its own.",
 )
 def _epochs_not_told(put: Any) -> None:
     on_view = PrimaryBackup.on_view

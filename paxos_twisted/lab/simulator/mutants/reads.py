@@ -31,6 +31,7 @@ def _read_unconfirmed(put: Any) -> None:
     "read-unconfirmed-primary",
     "A primary answers no read before those have confirmed it that confirm writes.",
     scenario="old-primary-read",
+    engine="primary-backup",
 )
 def _read_unconfirmed_primary(put: Any) -> None:
     put(PrimaryBackup, "lead", property(_alone))
@@ -90,6 +91,12 @@ def _read_below_phase_1(put: Any) -> None:
     put(MultiPaxos, "lead", property(mutated))
 
 
-@mutant("read-as-old-as-it-is", "A read that may be old has what was answered before that time.", 300, "reads")
+@mutant(
+    "read-as-old-as-it-is",
+    "A read that may be old has what was answered before that time.",
+    300,
+    "reads",
+    harm="A client allows an answer to be a little old, and gets one that is older than that.",
+)
 def _read_as_old_as_it_is(put: Any) -> None:
     put(Reads, "_is_fresh", lambda self, age_ms: True)

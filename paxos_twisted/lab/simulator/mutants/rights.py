@@ -13,7 +13,12 @@ from paxos_twisted.lab.simulator.mutation import mutant
 ORDERED = "rights-change-multipaxos"
 
 
-@mutant("rights-at-the-leader", "Every replica checks rights, not only the leader.", scenario=ORDERED)
+@mutant(
+    "rights-at-the-leader",
+    "Every replica checks rights, not only the leader.",
+    scenario=ORDERED,
+    harm="One node refuses a command for lack of rights, and another one applies it.",
+)
 def _rights_at_the_leader(put: Any) -> None:
     may = Users.may
 
@@ -24,7 +29,12 @@ def _rights_at_the_leader(put: Any) -> None:
     put(Users, "may", mutated)
 
 
-@mutant("rights-number-again", "The number of a user who was removed is never used again.", scenario=ORDERED)
+@mutant(
+    "rights-number-again",
+    "The number of a user who was removed is never used again.",
+    scenario=ORDERED,
+    harm="A new user gets the name and the number of a removed one. The cluster takes one for the other.",
+)
 def _rights_number_again(put: Any) -> None:
     apply = Users._apply
 
@@ -38,7 +48,13 @@ def _rights_number_again(put: Any) -> None:
     put(Users, "_apply", mutated)
 
 
-@mutant("rights-not-in-snapshots", "Snapshots hold the users, too.", scenario=ORDERED)
+@mutant(
+    "rights-not-in-snapshots",
+    "Snapshots hold the users, too.",
+    scenario=ORDERED,
+    harm="A node that starts from a snapshot knows other rights. So one node refuses a command that another one "
+    "applies.",
+)
 def _rights_not_in_snapshots(put: Any) -> None:
     tables = ReplicatedState.tables
 
@@ -48,7 +64,12 @@ def _rights_not_in_snapshots(put: Any) -> None:
     put(ReplicatedState, "tables", mutated)
 
 
-@mutant("rights-refusal-forgotten", "What was forbidden stays so, if a copy is decided later.", scenario=ORDERED)
+@mutant(
+    "rights-refusal-forgotten",
+    "What was forbidden stays so, if a copy is decided later.",
+    scenario=ORDERED,
+    harm="A request was forbidden. A copy of it is decided later, and takes effect.",
+)
 def _rights_refusal_forgotten(put: Any) -> None:
     find = Sessions.find
 
