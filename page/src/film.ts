@@ -22,8 +22,6 @@ export interface FilmFile {
   claim?: string; proof?: Asked[];
   /** What nodes, services and clients are called, where that is not their number. */
   names?: Record<number, string>;
-  /** Where the page with all rules is. */
-  rules?: string;
   /** Only in a live one: where to ask each node for what is new. */
   live?: Record<string, string>;
   /** Orders are taken there, too. */

@@ -1,7 +1,8 @@
 // All safety rules, each with the film that shows why it is needed. See `paxos_twisted.lab.simulator.gallery`.
 import "./gallery.css";
+import { quoted, type FilmFile } from "./film";
 
-export interface Entry { engine: string; name: string; rule: string; end: string; sentences: number }
+export interface Entry { engine: string; name: string; rule: string; film: FilmFile | null }
 
 export const ENGINES: Record<string, string> = { multipaxos: "Multi-Paxos", epaxos: "EPaxos", "primary-backup": "primary-backup" };
 
@@ -11,13 +12,16 @@ export function Gallery({ entries }: { entries: Entry[] }) {
     <main class="gallery">
       <nav><strong>Paxos-Twisted</strong></nav>
       <h1>Why is this rule needed? <span>Each film shows the shipped code without one rule, until something goes wrong.</span></h1>
+      <p class="quiet">Some computers, the <em>nodes</em>, keep the same list of commands. A place in that list is a <em>slot</em>. A node that wants to lead takes a
+        new number, a <em>round</em>, and asks the others to promise that they ignore lower ones. Then it asks for votes. What a majority has voted for in
+        one round is decided, and must never change.</p>
       {engines.map((engine) => {
-        const mine = entries.filter((entry) => entry.engine === engine), without = mine.filter((entry) => !entry.end);
+        const mine = entries.filter((entry) => entry.engine === engine), without = mine.filter((entry) => !entry.film);
         return (
           <section>
             <h2>{ENGINES[engine]}</h2>
-            <ul>{mine.filter((entry) => entry.end).map(({ name, rule, end, sentences }) => (
-              <li><a href={`${name}.html`}><b>{rule}</b><span>{end}</span><small>{sentences} sentences</small></a></li>
+            <ul>{mine.map(({ name, rule, film }) => film && (
+              <li><a href={`#${name}`}><b>{rule}</b><span>{quoted(film.events.at(-1)!.text)}</span><small>{name} · {film.events.length} sentences</small></a></li>
             ))}</ul>
             {without.length > 0 && <details><summary>Without a film: {without.length}</summary>
               <ul>{without.map(({ name, rule }) => <li><b>{rule}</b><span>No run of a cluster was found that misses it. See <code>paxossim mutants {name}</code></span></li>)}</ul></details>}

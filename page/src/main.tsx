@@ -24,8 +24,14 @@ let parts: string[] = []; // of the server, if this is its page
 
 function open(): void {
   const begun = performance.now();
-  const file = JSON.parse(document.getElementById("film")!.textContent!) as FilmFile & { parts?: string[]; gallery?: Entry[] };
-  if (file.gallery) { entries = file.gallery; return; }
+  let file = JSON.parse(document.getElementById("film")!.textContent!) as FilmFile & { parts?: string[]; gallery?: Entry[] };
+  if (file.gallery) {
+    entries = file.gallery;
+    addEventListener("hashchange", () => location.reload());
+    const named = entries.find((entry) => entry.name === place.value[0])?.film;
+    if (!named) return;
+    file = named;
+  }
   if (file.parts) { parts = file.parts; return visit(); }
   if (file.live && !file.told) return watch(new Live(file));
   const one = file.told ? Live.recorded(file) : new Film(file);
@@ -254,13 +260,13 @@ let dots: ReturnType<typeof drawStage> = [], arrows: ReturnType<typeof drawLanes
 function Page() {
   const f = film.value;
   const part = parts.length ? PARTS[place.value[1] ?? parts[0]!]! : null;
-  if (entries) return <Gallery entries={entries} />;
+  if (entries && !f) return <Gallery entries={entries} />;
   if (!f && part) return <main class="start"><nav><strong>Paxos-Twisted</strong><Parts /></nav><part.Start /></main>;
   if (!f) return <p class="loading">{live.value ? "Asking the nodes …" : "Opening the film …"}</p>;
   const pick = (what: Message | Call | undefined) => { isHelp.value = false; chosen.value = (what && "client" in what ? f.carrier(what) : what) ?? null; if (what) go(t.value); };
   return (
     <main class={f.file.rule ? `rule ${f.file.proposals ? "" : "bare"}` : ""} style={{ "--nodes": f.file.nodes.length }}>
-      <nav><strong>Paxos-Twisted</strong><Parts />{f.file.rules && <a href={f.file.rules}>All rules</a>}<button class="key" aria-expanded={isHelp.value} onClick={toggleHelp}>Help</button><span>{f.file.claim ? f.file.title : <>{f.file.rule ? "The shipped engine with one rule switched off" : f.file.title} · {f.file.nodes.length} nodes, {ENGINES[f.file.engine] ?? f.file.engine}, {f.file.application} · {live.value ? "live" : f.file.live ? "recorded" : "simulated"}</>}</span></nav>
+      <nav><strong>Paxos-Twisted</strong><Parts />{entries && <a href="#">All rules</a>}<button class="key" aria-expanded={isHelp.value} onClick={toggleHelp}>Help</button><span>{f.file.claim ? f.file.title : <>{f.file.rule ? "The shipped engine with one rule switched off" : f.file.title} · {f.file.nodes.length} nodes, {ENGINES[f.file.engine] ?? f.file.engine}, {f.file.application} · {live.value ? "live" : f.file.live ? "recorded" : "simulated"}</>}</span></nav>
       <Headline />
       <section class="now"><Picture name="stage" label="The cluster now" draw={(ctx, w, h) => { dots = drawStage(ctx, film.value!, t.value, w, h, linked.value, hidden.value, speed.value * (f.file.live ? 0.2 : 0.05)); }}
         onPoint={(x, y, _, drag) => !drag && pick(dots.map((dot) => [Math.hypot(dot.x - x, dot.y - y), dot.message] as const).filter(([far]) => far < 16).sort((a, b) => a[0] - b[0])[0]?.[1])} /><InWords /><Subtitle /></section>

@@ -126,7 +126,7 @@ SENTENCES: Final[dict[type, str | Callable[[Any], str]]] = {
     backup.Commit: "Everything up to slot {m.slot} is committed.",
     backup.Resign: "I am no longer primary. The next one should be.",
     # Snapshots
-    transfer.SnapshotOffer: "My log no longer has that. Take my snapshot of slot {m.slot}: {m.pieces} pieces.",
+    transfer.SnapshotOffer: "My log no longer has that. Take my snapshot of slot {m.slot}.",
     transfer.SnapshotRequest: "Send me piece {m.index} of your snapshot.",
     transfer.SnapshotData: "Here is piece {m.index}.",
     transfer.SnapshotGone: "I cannot read my snapshot now. Ask somebody else.",

@@ -98,7 +98,7 @@ def in_words(application: Application, commands: Sequence[AnyCommand], count: in
 
 def _command(application: Application, command: AnyCommand) -> str:
     if command is None:
-        return "nothing"
+        return "do nothing"
     if type(command) is Series:
         return f"a series of {len(command.ops)}"
     if command.op is None:

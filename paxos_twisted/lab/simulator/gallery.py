@@ -1,18 +1,14 @@
-"""A folder of films, one for each rule, and a page that lists all rules."""
+"""One page that lists all rules, and has a film for each."""
 
 import multiprocessing
-from collections.abc import Iterable, Iterator
-from functools import partial
-from pathlib import Path
-from typing import Final
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
 
 import msgspec
 
 from paxos_twisted.lab.simulator.harm import film_of, harm_of
 from paxos_twisted.lab.simulator.mutants import MUTANTS
 from paxos_twisted.observe.film import page_with
-
-LIST: Final = "index.html"
 
 
 class Picture(msgspec.Struct):
@@ -21,26 +17,22 @@ class Picture(msgspec.Struct):
     engine: str
     name: str
     rule: str
-    end: str = ""
-    """How its film ends; "": there is none."""
-    sentences: int = 0
+    film: dict[str, Any] | None
+    """None: only a scripted conversation of engines misses this rule, no run of a cluster."""
 
 
-def hang(names: Iterable[str], folder: Path, jobs: int) -> Iterator[Picture]:
-    """Make the films of these rules, and in the end the list. The same films each time."""
-    folder.mkdir(parents=True, exist_ok=True)
-    pictures = []
+def hang(names: Iterable[str], jobs: int) -> Iterator[Picture]:
+    """Make the films of these rules. The same films each time."""
     with multiprocessing.get_context("fork").Pool(jobs) as pool:
-        for picture in pool.imap(partial(_film, folder), names):
-            pictures.append(picture)
-            yield picture
-    (folder / LIST).write_text(page_with({"gallery": pictures}), encoding="utf-8")
+        yield from pool.imap(_picture, names)
 
 
-def _film(folder: Path, name: str) -> Picture:
+def page_of(pictures: Sequence[Picture]) -> str:
+    """The page. With #NAME behind its address it plays the film of that rule."""
+    return page_with({"gallery": pictures})
+
+
+def _picture(name: str) -> Picture:
     one = MUTANTS[name]
     harm = harm_of(one)
-    if harm is None:
-        return Picture(one.engine, name, one.rule)
-    (folder / f"{name}.html").write_text(film_of(harm, LIST), encoding="utf-8")
-    return Picture(one.engine, name, one.rule, harm.end, len(harm.lines) + 1)
+    return Picture(one.engine, name, one.rule, None if harm is None else film_of(harm))

@@ -13,9 +13,9 @@ import msgspec
 from paxos_twisted.lab.simulator.film import Recorder, kind_of
 from paxos_twisted.lab.simulator.mutation import Mutant, run_with, run_without
 from paxos_twisted.lab.simulator.shortest import find, run_small
-from paxos_twisted.lab.simulator.telling import explaining, listed, slots_in
+from paxos_twisted.lab.simulator.telling import explaining, listed, narrowed, slots_in
 from paxos_twisted.lab.simulator.trace import Trace
-from paxos_twisted.observe.film import Event, Film, page_with
+from paxos_twisted.observe.film import Event
 from paxos_twisted.observe.lines import DECIDED, Line
 from paxos_twisted.types import Slot
 
@@ -31,12 +31,27 @@ WAY_MS: Final = 2
 
 MEANINGS: Final = {
     "AGR": "So nodes can apply different commands there, and do not agree any more.",
+    "EA": "So replicas can execute different things there.",
+    "EV": "So replicas can execute them in different orders.",
     "EQ": "So the nodes are no longer copies of each other.",
     "LIN": "So a client was told something that is not true.",
-    "ONE": "The others rely on its word, and may now decide two things.",
-    "PRO": "The others rely on its word, and may now decide two things.",
+    "ONE": "So two different things can be decided in one place.",
+    "PRO": "The others rely on its word, so two different things can be decided in one place.",
 }
 """What comes of a violation, for people who have never heard of the rule."""
+
+PLAINER: Final = {
+    r"\((\d+), (\d+)\)": r"\1.\2",  # an instance of EPaxos
+    r"^AssertionError\('(.+)'\)": r"a node finds that \1, and stops",
+    r"^\d+ more requests are answered: .*": "the cluster stands still: clients wait in vain",
+    r"(.*): not within (\d+) ms": r"after \2 ms it is still not true that \1",
+    "for which no quorum has a durable vote in one round": "but no majority has stored a vote for it in one round",
+    r"(, durable is -?\d+|, which is not durable there)$": " before that is on its disk: a crash would make it forget",
+    r"^the durable round of (node \d+) falls from (\d+) to -?\d+": r"\1 forgets that it has promised round \2",
+    r"^two values proposed": "one leader proposes two values",
+    r", or not so$": "",
+}
+"""How the words of the invariants are changed for these people."""
 
 
 class Harm(NamedTuple):
@@ -53,10 +68,8 @@ class Harm(NamedTuple):
         if self.one.harm:
             return self.one.harm
         what = self.error.partition(": ")[2].partition(" [")[0].strip(" .") or self.error
-        what = re.sub(r"\((\d+), (\d+)\)", r"\1.\2", what)  # an instance of EPaxos
-        what = re.sub(r"^AssertionError\('(.+)'\)", r"a node finds that \1, and stops", what)
-        what = re.sub(r"^\d+ more requests are answered: .*", "the cluster stands still: clients wait in vain", what)
-        what = re.sub(r"(.*): not within (\d+) ms", r"after \2 ms it is still not true that \1", what)
+        for ours, plain in PLAINER.items():
+            what = re.sub(ours, plain, what)
         return f"{what[:1].upper()}{what[1:]}."
 
 
@@ -82,12 +95,19 @@ def recorded(run: Callable[..., Any], one: Mutant) -> Harm:
     """Repeat a run that fails, and keep what explains it."""
     recorder = Recorder("", has_heartbeats=False)
     error = run(trace=Trace(0, film=recorder)).error
-    return Harm(one, error, explaining(recorder.lines, recorder.film(), error), recorder)
+    film, lines = recorder.film(), recorder.lines
+    proposals = [
+        proposal for slot in slots_in(error) if slot.isdecimal() for proposal in recorder.proposals(Slot(int(slot)))
+    ]
+    for message in film.messages:
+        message.text = narrowed(message.text, proposals)
+    lines = [msgspec.structs.replace(line, text=narrowed(line.text, proposals)) for line in lines]
+    return Harm(one, error, explaining(lines, film, error), recorder)
 
 
-def film_of(harm: Harm, rules: str = "") -> str:
-    """A page with a film of the lines: of the messages that they tell, and of the slot that goes wrong. Quiet time is
-    cut. `rules`: where the page with all rules is."""
+def film_of(harm: Harm) -> dict[str, Any]:
+    """A film of the lines, as the page reads it: of the messages that they tell, and of the slot that goes wrong. Quiet
+    time is cut."""
     recorder = harm.recorder
     film = copy(recorder.film())
     if harm.error.startswith("LIN"):
@@ -130,23 +150,24 @@ def film_of(harm: Harm, rules: str = "") -> str:
     film.events = [
         Event(cut(line.time_ms), line.node, kind_of(line), _sentence(line, len(film.nodes))) for line in harm.lines
     ]
-    last = f"{harm.end} {MEANINGS.get(harm.error.partition(':')[0], '')}".strip()
+    last = harm.one.harm or f"{harm.end} {MEANINGS.get(harm.error.partition(':')[0], '')}".strip()
     film.events.append(Event(clock[-1] + PAUSE_MS, 0, "broken", last))
     film.start_ms, film.end_ms = 0, clock[-1] + 2 * PAUSE_MS
     film.calls, film.clients = [], 0
-    more: dict[str, Any] = {"rule": harm.one.rule, "rules": rules}
+    more: dict[str, Any] = {"rule": harm.one.rule}
     slot = "".join(slots_in(harm.error)) if harm.error.startswith(("AGR", "ONE", "PRO")) else ""
     if slot.isdecimal() and (proposals := recorder.proposals(Slot(int(slot)))):
         more |= {"slot": int(slot), "proposals": proposals}
-        votes = [_votes(film, *proposal) for proposal in proposals if f"round {proposal[1]}" in harm.end]
-        if len(votes) == 2 and harm.error.startswith("AGR"):
-            film.events[-1].text = f"{harm.end[:-1]}: {votes[0]}, against {votes[1]}."
-    return page_with(film.packed() | more)
-
-
-def _votes(film: Film, slot: int, rnd: int, value: str) -> str:
-    voters = {one.node for one in film.votes if one.rnd == rnd and one.slot <= slot < one.slot + one.count}
-    return f'"{value}" (voted for by {listed(voters)})' if voters else f'"{value}"'
+        values = {rnd: value for _, rnd, value in proposals}
+        rounds = [int(rnd) for rnd in re.findall(r"round (\d+)", harm.end) if int(rnd) in values]
+        if len(rounds) == 2 and harm.error.startswith("AGR"):
+            chosen, other = rounds
+            voters = {one.node for one in film.votes if one.rnd == chosen and 0 <= int(slot) - one.slot < one.count}
+            film.events[-1].text = (
+                f'A majority, {listed(voters)}, has voted for "{values[chosen]}" in slot {slot}, round {chosen}. '
+                f'That is decided for ever. Yet round {other} puts "{values[other]}" there.'
+            )
+    return film.packed() | more
 
 
 def _sentence(line: Line, nodes: int) -> str:

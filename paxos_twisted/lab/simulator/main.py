@@ -15,7 +15,7 @@ from paxos_twisted import __version__
 from paxos_twisted.apps.option import application_option
 from paxos_twisted.ctl.watch import Screen, wanted, wanted_options
 from paxos_twisted.lab.simulator.film import Recorder
-from paxos_twisted.lab.simulator.gallery import LIST, hang
+from paxos_twisted.lab.simulator.gallery import hang, page_of
 from paxos_twisted.lab.simulator.harm import Harm, film_of, harm_of, recorded
 from paxos_twisted.lab.simulator.mutants import MUTANTS, hunt
 from paxos_twisted.lab.simulator.mutation import Mutant, applied, run_without
@@ -26,6 +26,7 @@ from paxos_twisted.lab.simulator.subjects import SUBJECTS
 from paxos_twisted.lab.simulator.subjects.multipaxos import MultiPaxosSubject
 from paxos_twisted.lab.simulator.swarm import Run, Summary, World, draw_plan, run_seed, run_swarm
 from paxos_twisted.lab.simulator.trace import Trace
+from paxos_twisted.observe.film import page_with
 from paxos_twisted.observe.lines import Line
 from paxos_twisted.streams import standard_streams
 
@@ -298,21 +299,23 @@ def exercise(runs: int, seed: int | None) -> None:
 
 
 @cli.command()
-@click.argument("folder", type=click.Path(file_okay=False, path_type=Path), default="gallery")
+@click.argument("file", type=click.Path(dir_okay=False, path_type=Path), default="gallery.html")
 @click.option("--engine", type=click.Choice(sorted(SUBJECTS)), help="Only rules of this engine.")
 @click.option("--jobs", default=2, show_default=True, type=click.IntRange(1, 64), help="Processes.")
-def gallery(folder: Path, engine: str | None, jobs: int) -> None:
+def gallery(file: Path, engine: str | None, jobs: int) -> None:
     """Write a page with a film for each safety rule.
 
-    Each film is the shortest run that was found in which the missing rule does harm.
+    Each film is the shortest run that was found in which the missing rule does harm. All take five minutes of
+    processor time.
     """
     names = [one.name for one in _rules() if engine in (None, one.engine)]
-    for picture in hang(names, folder, jobs):
-        told = (
-            f"{picture.sentences} sentences" if picture.end else "no run of a cluster was found that misses this rule"
-        )
+    pictures = []
+    for picture in hang(names, jobs):
+        pictures.append(picture)
+        told = f"{len(picture.film['events'])} sentences" if picture.film else "no run of a cluster misses this rule"
         click.echo(f"{picture.name:34} {told}")
-    click.echo(f"{folder / LIST}: open it in a browser.")
+    file.write_text(page_of(pictures), encoding="utf-8")
+    click.echo(f"{file}: open it in a browser.")
 
 
 def _rules() -> list[Mutant]:
@@ -325,7 +328,7 @@ def _tell(harm: Harm, film: Path | None) -> None:
     Screen(harm.recorder.film().nodes).show(harm.lines)
     click.echo(f"\n✗ {harm.end}")
     if film is not None:
-        film.write_text(film_of(harm), encoding="utf-8")
+        film.write_text(page_with(film_of(harm)), encoding="utf-8")
         click.echo(f"{film}: the same as a film. Open it in a browser.")
 
 

@@ -1,7 +1,7 @@
 """Of all lines of a run that went wrong, the few that explain it."""
 
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 from typing import Final
@@ -23,11 +23,20 @@ LATE_MS: Final = 50
 LOST_MS: Final = 2
 """A message that was sent so shortly before the end may still be on its way."""
 
+ALIKE_MAX: Final = 3
+"""Where the cluster stands still, a node is shown to say the same thing so often, with other numbers."""
+
+RIGHTS_MAX: Final = 10
+"""Of the changes of users only the last ones are told."""
+
 TURNS: Final = ("refused", "forgotten", "SnapshotOffer")
 """Kinds of lines that matter whatever slot goes wrong."""
 
 RETURN: Final = re.compile(r"^starts$|^thaws$|\bagain\b|new members")
 LINK: Final = re.compile(r"can (no longer )?reach node (\d+)")
+CUT: Final = re.compile(r"can (no longer )?reach node|is cut off from")
+RIGHTS: Final = re.compile(r"is asked to (give|remove|log out) ")
+LEAVES: Final = re.compile(r"^stops: .* the members are")
 
 
 def slots_in(error: str) -> list[str]:
@@ -40,6 +49,20 @@ def listed(nodes: Iterable[int]) -> str:
     """As in "nodes 1, 2 and 3"."""
     *first, last = map(str, sorted(nodes))
     return f"nodes {', '.join(first)} and {last}" if first else f"node {last}"
+
+
+def narrowed(text: str, proposals: Sequence[tuple[int, int, str]]) -> str:
+    """A sentence about a run of slots names its first command. If one of them goes wrong, it is told of that one alone.
+    `proposals`: (slot, round, value) of the slots that go wrong."""
+    found = re.search(r"^(Vote for .* in |I have voted in )slots (\d+) to (\d+), round (\d+)", text)
+    if not found:
+        return text
+    first, last, rnd = map(int, found.groups()[1:])
+    match [(slot, value) for slot, its, value in proposals if its == rnd and first <= slot <= last]:
+        case [(slot, value)]:
+            what = f'Vote for "{value}" in ' if text.startswith("Vote") else found[1]
+            return f"{what}slot {slot}, round {rnd}{text[found.end() :]}"
+    return text
 
 
 def explaining(lines: Sequence[Line], film: Film, error: str) -> list[Line]:
@@ -66,20 +89,54 @@ def explaining(lines: Sequence[Line], film: Film, error: str) -> list[Line]:
         lines = lines[: ends[0] + 1] if ends else lines
     if film.engine == "multipaxos" and error.startswith("AGR") and slots:
         lines = sorted([*_untold_votes(lines, film, slots[0]), *lines], key=lambda line: line.time_ns)
-    chosen = _with_fates((line for line in lines if is_topic(line) or is_frame(line)), film)
+    chosen = _with_fates((line for line in _with_leavers(lines) if is_topic(line) or is_frame(line)), film)
     told = list(_once(_with_whole_cuts(chosen), is_about_rounds=bool(rounds) and not slots))
+    told = list(_without_echoes(told, error))
     begin = next((at for at, line in enumerate(told) if slots and is_topic(line) and not line.is_open), 0)
 
     def weight(at: int) -> tuple[int, int]:
         line = told[at]
         if is_topic(line) and not line.is_open:
             return 3, at
+        if CUT.match(line.text):  # a message that is lost says so itself
+            return -1, at
         return (2 if line.kind == CHANGE or (slots and at >= begin and is_frame(line)) else int(at >= begin)), at
 
     told = [told[at] for at in sorted(sorted(range(len(told)), key=weight)[-LINES_MAX:])]
+    told = [next(same) for _, same in groupby(told, lambda line: (line.node, line.to, line.text))]
     while told and told[0].kind == FAULT and RETURN.search(told[0].text):
         del told[0]
     return told
+
+
+def _with_leavers(lines: Sequence[Line]) -> Iterator[Line]:
+    """A node that is no member any more is shut out like one that has lost its disk. One sentence tells that."""
+    leavers = {line.node for line in lines if LEAVES.match(line.text)}
+    for line in lines:
+        if LEAVES.match(line.text):
+            yield replace(line, text="is no member any more, and stops")
+        elif not (line.kind == "forgotten" and line.node in leavers) and not (
+            line.kind == "refused" and any(f"node {node}," in line.text for node in leavers)
+        ):
+            yield line
+
+
+def _without_echoes(lines: Sequence[Line], error: str) -> Iterator[Line]:
+    """One node that applies a slot stands for all, unless they differ. And what goes on and on is told a few times."""
+    said: Counter[object] = Counter()
+    gist: object
+    old = [line for line in lines if RIGHTS.match(line.text)][:-RIGHTS_MAX]
+    for line in (line for line in lines if line not in old):
+        if line.kind == DECIDED and not error.startswith(("EQ", "EX")):
+            gist, times = (line.replica, line.slot, line.count), 1
+        elif line.to and error.startswith("LIV"):
+            gist, times = (line.node, line.to, re.sub(r"\d+", "", line.text)), ALIKE_MAX
+        else:
+            yield line
+            continue
+        said[gist] += 1
+        if said[gist] <= times:
+            yield line
 
 
 def _untold_votes(lines: Sequence[Line], film: Film, slot: str) -> Iterator[Line]:

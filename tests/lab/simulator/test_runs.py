@@ -18,6 +18,7 @@ from paxos_twisted.lab.simulator.scenarios import SCENARIOS
 from paxos_twisted.lab.simulator.subjects import SUBJECTS
 from paxos_twisted.lab.simulator.subjects.multipaxos import engine_of, rounds_burnt
 from paxos_twisted.lab.simulator.swarm import World, draw_plan, run_seed, run_swarm
+from paxos_twisted.lab.simulator.telling import narrowed
 from paxos_twisted.lab.simulator.trace import Trace
 
 pytestmark = pytest.mark.simulation
@@ -147,19 +148,25 @@ def test_why_a_rule_is_needed(tmp_path: Path) -> None:
     assert '"rule":"Phase 1 needs a majority."' in film.read_text()
 
 
-def test_the_films_of_a_gallery_tell_the_cause(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_films_of_a_gallery_tell_the_cause(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("paxos_twisted.lab.simulator.harm.MORE_EVENTS", 0)
     causes = {
         "copy-takes-part-at-once": "gets an older copy of its disk.",
         "read-below-phase-1": "answers a read with its state after slot",
         "learner-mixes-rounds": "ms later.",
     }
-    for shown in list(hang(causes, tmp_path, 1)):
-        film = (tmp_path / f"{shown.name}.html").read_text()
-        assert 3 < shown.sentences <= 30
-        assert causes[shown.name] in film
-        assert shown.end[:-1] in film
-        assert shown.rule in (tmp_path / "index.html").read_text()
+    for shown in list(hang(causes, 1)):
+        assert shown.film is not None
+        assert 3 < len(shown.film["events"]) <= 30
+        assert any(causes[shown.name] in event.text for event in shown.film["events"])
+
+
+def test_of_a_run_of_slots_a_film_tells_the_one_that_goes_wrong() -> None:
+    proposals = [(2, 2002, "pay 84"), (2, 3001, "pay 9")]
+    run = "slots 0 to 6, round 3001."
+    assert narrowed(f'Vote for "pay 18" and 6 more in {run}', proposals) == 'Vote for "pay 9" in slot 2, round 3001.'
+    assert narrowed(f"I have voted in {run}", proposals) == "I have voted in slot 2, round 3001."
+    assert narrowed(f"I have voted in {run}", [(7, 3001, "pay 9")]) == f"I have voted in {run}"
 
 
 def test_any_run_can_be_filmed(tmp_path: Path) -> None:
