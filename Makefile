@@ -22,7 +22,7 @@ PIP := $(BIN)/python -m pip --disable-pip-version-check --no-input
 # Where this is set, as in many containers, every program compiles its modules anew, and pytest all tests: 10 s a process.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help setup demo test test-lab unit lint sim mutants golden soak bench alone engines fuzz pictures wheel clean
+.PHONY: help setup demo test test-lab unit lint sim mutants golden soak bench alone engines fuzz pictures gallery wheel clean
 
 help: ## list these commands
 	@echo "make demo   is the place to start: a bank that survives the death of its leader. All commands:"
@@ -120,6 +120,9 @@ $(VENV)/.lab: $(READY)
 
 pictures: $(VENV)/.docs ## draw the pictures of the client programs anew, from real sessions (1 minute)
 	@$(BIN)/python docs/pictures.py
+
+gallery: $(READY) ## make docs/gallery.html anew: for each safety rule a film of what happens without it (3 minutes)
+	@$(BIN)/paxossim gallery docs/gallery.html --jobs $$(nproc)
 
 $(VENV)/.docs: $(READY)
 	@$(PIP) install --quiet --group docs

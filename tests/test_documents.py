@@ -25,7 +25,9 @@ CITED = re.compile(r"\brules? (\d+(?:(?:, | and |-| to )\d+)*)")
 
 @cache
 def headings(page: Path) -> set[str]:
-    """The anchors that GitHub makes of a page's headings."""
+    """The anchors that GitHub makes of a page's headings; of the gallery, its films."""
+    if page.name == "gallery.html":
+        return set(re.findall(r'"name":"([^"]+)","rule":"[^"]+","film":\{', page.read_text()))
     found = re.findall(r"^#+ (.+)$", page.read_text(), re.MULTILINE)
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in found}
 
@@ -54,7 +56,7 @@ def test_every_rule_that_the_code_cites_is_in_the_page() -> None:
 
 def test_the_mutants_of_the_rules_are_there() -> None:
     page = (ROOT / "docs" / "protocol-rules.md").read_text()
-    cells = re.findall(r"^\| [\d-]+ \| .* \| (`[^|]+`) \|$", page, re.MULTILINE)
+    cells = re.findall(r"^\| [\d-]+ \| .* \| (\[?`[^|]+) \|$", page, re.MULTILINE)
     named = {name for cell in cells for name in re.findall(r"`(.+?)`", cell)}
     assert len(named) > 50
     assert named <= set(MUTANTS)
