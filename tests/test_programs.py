@@ -79,8 +79,8 @@ def test_ctrl_c_reaches_the_workers_of_a_swarm_too() -> None:
             time.sleep(0.01)
         os.killpg(swarm.pid, signal.SIGINT)
         said = swarm.communicate(timeout=60)[1]
+    assert (swarm.returncode, said.splitlines()[-1:]) == (130, ["interrupted"])
     assert "Traceback" not in said
-    assert "Worker" not in said
 
 
 @pytest.mark.integration

@@ -1,4 +1,4 @@
-"""What paxosctl and paxoscluster have in common as programs: any terminal will do, and ctrl-C is no failure."""
+"""What paxosctl, paxoscluster and paxossim have in common: any terminal will do, and ctrl-C is no failure."""
 
 import codecs
 import io

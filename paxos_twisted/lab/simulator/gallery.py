@@ -1,6 +1,5 @@
 """One page that lists all rules, and has a film for each."""
 
-import multiprocessing
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
@@ -8,6 +7,7 @@ import msgspec
 
 from paxos_twisted.lab.simulator.harm import film_of, harm_of
 from paxos_twisted.lab.simulator.mutants import MUTANTS
+from paxos_twisted.lab.simulator.swarm import workers
 from paxos_twisted.observe.film import page_with
 
 
@@ -23,7 +23,7 @@ class Picture(msgspec.Struct):
 
 def hang(names: Iterable[str], jobs: int) -> Iterator[Picture]:
     """Make the films of these rules. The same films each time."""
-    with multiprocessing.get_context("fork").Pool(jobs) as pool:
+    with workers(jobs) as pool:
         yield from pool.imap(_picture, names)
 
 

@@ -13,6 +13,7 @@ import click
 
 from paxos_twisted import __version__
 from paxos_twisted.apps.option import application_option
+from paxos_twisted.ctl.program import Program
 from paxos_twisted.ctl.watch import Screen, wanted, wanted_options
 from paxos_twisted.lab.simulator.film import Recorder
 from paxos_twisted.lab.simulator.gallery import hang, page_of
@@ -71,7 +72,12 @@ Exit codes:
 """
 
 
-@click.group(context_settings={"help_option_names": ["-h", "--help"]}, epilog=EXIT_CODES, invoke_without_command=True)
+@click.group(
+    cls=Program,
+    context_settings={"help_option_names": ["-h", "--help"]},
+    epilog=EXIT_CODES,
+    invoke_without_command=True,
+)
 @click.version_option(__version__, "-V", "--version", prog_name="paxossim")
 @click.option(
     "--with",
