@@ -14,6 +14,10 @@ SPARES_MAX: Final = 2
 SPARE_S: Final = 1.0
 """It makes them so long after its first answer: a program that asks for one thing is gone by then."""
 
+SPARE_PAUSE_S: Final = (0.1, 30.0)
+"""The shortest and the longest pause before it tries a missing one again. In between, the pause is a tenth of the time
+that the trouble has lasted: a node that restarts is found soon, and one that stays away is hardly asked."""
+
 ADDRESSES_MAX: Final = 4 * NODES_MAX
 """Addresses in `--nodes` or in a cluster file: a cluster, and some that are left over from an older one."""
 

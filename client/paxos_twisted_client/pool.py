@@ -31,7 +31,7 @@ from paxos_twisted.wire.handshake import PROTOCOL_VERSION, ClientHello
 from paxos_twisted_client.codec import Codec
 from paxos_twisted_client.connection import CAUSES, NO_LEADER, NS, REDIRECT, TIMEOUTS, NodeConnection
 from paxos_twisted_client.feed import Feed
-from paxos_twisted_client.limits import HOPS_MAX, MOVES_KEPT, SPARE_S, SPARES_MAX, STEPS_KEPT
+from paxos_twisted_client.limits import HOPS_MAX, MOVES_KEPT, SPARE_PAUSE_S, SPARE_S, SPARES_MAX, STEPS_KEPT
 from paxos_twisted_client.options import Patience
 from paxos_twisted_client.session import Session
 
@@ -112,6 +112,7 @@ class Pool:
         self._candidate: NodeConnection | None = None  # the one that is dialling, to be used
         self._spares = SPARES_MAX if identity is not None else 0
         self._spare_call: DelayedCall | None = None
+        self._spares_lost_ns = (0, 0)  # the first and the last time in a row
         self._pause: DelayedCall | None = None
         self._pause_s = self.patience.pause_min_s
         self._asked: set[Address] = set()  # in this round
@@ -255,8 +256,8 @@ class Pool:
         for other in others[self._spares :]:
             if self.waits_since_ns(other) is None:
                 self._drop(other)
-        if self._spares and self._spare_call is None:
-            self._spare_call = self._reactor.callLater(SPARE_S, self._dial_spares)
+        self._spares_lost_ns = (self.now_ns(),) * 2
+        self._dial_spares_in(SPARE_S)
 
     def on_open(self, connection: NodeConnection, word: Redirect | NoLeader | None) -> None:
         """A node has welcomed us."""
@@ -339,6 +340,8 @@ class Pool:
         self._forget_connection(connection)
         if not was_used:
             self._pump()
+            if address not in self._rejections:
+                self._dial_spares_in(self._spare_pause_s())
         elif self._is_wanted():
             self._ask_next()
 
@@ -419,6 +422,18 @@ class Pool:
         self._connections[address] = connection
         connection.dial(self._endpoint(address))
         return connection
+
+    def _spare_pause_s(self) -> float:
+        """A spare connection was lost, or not made."""
+        (shortest_s, longest_s), (first_ns, last_ns), now_ns = SPARE_PAUSE_S, self._spares_lost_ns, self.now_ns()
+        if now_ns - last_ns > 2 * longest_s * NS:
+            first_ns = now_ns
+        self._spares_lost_ns = first_ns, now_ns
+        return min(max((now_ns - first_ns) / NS / 10, shortest_s), longest_s)
+
+    def _dial_spares_in(self, delay_s: float) -> None:
+        if self._spares and self._spare_call is None and not self._is_closed:
+            self._spare_call = self._reactor.callLater(delay_s, self._dial_spares)
 
     def _dial_spares(self) -> None:
         """Be ready for the death of the node in use: a handshake takes a busy node milliseconds for each client."""

@@ -248,6 +248,31 @@ def test_where_connections_are_encrypted_one_is_there_when_the_leader_dies(is_re
     stage.end()
 
 
+def test_a_spare_connection_is_made_again_when_its_node_is_back() -> None:
+    stage = Stage(is_encrypted=True)
+    first, second, third = stage.nodes
+    stage.session_at(first)
+    stage.run(SPARE_S)
+    for node in second, third:
+        node.welcome(node.redirection(first))
+
+    def stay_away(seconds: float) -> int:
+        before = second.dialled
+        second.close()
+        for _ in range(round(seconds / 0.01)):
+            stage.clock.advance(0.01)
+            never_reached(stage)
+        return second.dialled - before
+
+    assert 10 < stay_away(60) < 80, "ever more rarely"
+    while not second.is_dialled:
+        stage.clock.advance(0.01)
+    second.welcome(second.redirection(first))
+    stage.run(100, 1)
+    assert (stay_away(0.2), third.dialled, stage.pool.trouble) == (1, 1, "")
+    stage.end()
+
+
 def test_an_idle_connection_is_not_left_for_its_silence(stage: Stage) -> None:
     first = stage.nodes[0]
     stage.session_at(first)
