@@ -165,7 +165,8 @@ class Application(ABC):
     # Interference. Leaderless engines order two commands only if their order matters.
 
     def footprint(self, op: Any) -> Footprint:
-        """What `op` may read or write, rather too much than too little. It must not depend on the state."""
+        """What `op` may read or write, rather too much than too little. It must not depend on the state. Two
+        operations that write the same row must share a key, even if the row comes out alike in both orders."""
         return Footprint(everything=True)
 
     def footprints_of_series(self, ops: Any) -> Sequence[Footprint]:

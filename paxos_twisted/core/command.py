@@ -108,7 +108,7 @@ class UserChange(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False, 
     """A random one, by which whoever has ordered it hears that it is done."""
     time_ms: int
     """When it was ordered, since 1970."""
-    kind: Literal["set", "remove", "log-out", "password", "token", "limit"]
+    kind: Literal["set", "remove", "log-out", "password", "token", "limit", "weigh"]
     name: str
     rights: tuple[str, ...] = ()
     """With "set": all that the user has from now on."""
@@ -123,6 +123,9 @@ class UserChange(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False, 
     seq: ClassVar[int] = 0
     op: ClassVar[None] = None
 
+
+WEIGH = msgspec.msgpack.encode(UserChange("", 0, "weigh", ""))
+"""Changes nothing by itself, but all replicas look there at what users have: see `paxos_twisted.core.owners`."""
 
 Own = Barrier | Seal | UserChange
 """What replicas propose by themselves. Each of them interferes with everything."""

@@ -53,7 +53,7 @@ class ReplicatedState:
     The state has a quota, and all replicas find alike that it is full: they look at the same places of the log, each
     multiple of `Limits.shards`, or at barriers. So it may grow beyond by what so many commands add (STATE_EXCESS_MIB),
     or what is written until a barrier is decided, a second or so. From then on what would add to it is refused. So
-    it is for a user who has more in it than is his, if all commands have one order.
+    it is for a user who has more in it than is his: see `Owners`.
     """
 
     def __init__(
@@ -80,7 +80,8 @@ class ReplicatedState:
             outcome_type, session_expiry_slots, in_generations=not is_ordered, plain=self._plain, limits=limits
         )
         self.users = Users()
-        self.owners = Owners()
+        self._size_max = int((state_mib or limits.state_mib) * 2**20)
+        self.owners = Owners(self.users.table, self._size_max // 2, is_ordered=is_ordered)
         self.applied: Slot = NO_SLOT
         """Every slot up to here is applied; never goes down."""
         if not is_ordered:
@@ -101,7 +102,6 @@ class ReplicatedState:
         self._since_barrier = 0
         self.is_full = False
         """The application's state is as large as it may become."""
-        self._size_max = int((state_mib or limits.state_mib) * 2**20)
         self.snapshot_bytes = 0
         """Length of the snapshot that was installed last."""
         self.from_snapshot = 0
@@ -239,8 +239,7 @@ class ReplicatedState:
                 if self._has_no_room(user) and any(map(self.application.adds, series.ops)):
                     raise _NoRoom
                 outcome = kept = _encode(self.application.apply_series(series.ops, series.client))
-                if self.is_ordered:
-                    self.owners.note(user, self._notes)
+                self.owners.note(user, self._notes)
             except Exception as error:
                 place = kept = self._fail(slot, series, error)
                 outcome = self._told(series, KEPT[place])
@@ -259,7 +258,9 @@ class ReplicatedState:
     def _change_users(self, change: UserChange) -> None:
         self._series = None
         self.noops += 1
-        self.users.apply(change)
+        if change.kind != "weigh":
+            self.users.apply(change)
+        self.owners.weigh(self.users.called(change.name))
 
     def _executor(self) -> Callable[[Any, int], Any]:
         """What executes operations until the state is full, or users change."""
@@ -272,18 +273,13 @@ class ReplicatedState:
         if self._has_no_room(user) and self.application.adds(op):
             raise _NoRoom
         result = self.application.apply(op, client)
-        if self._notes and self.is_ordered:
+        if self._notes:
             self.owners.note(user, self._notes)
         return result
 
     def _has_no_room(self, user: int) -> bool:
         """Whether the state is full, or the user's part of it."""
-        return self.is_full or (user > 0 and self.owners.used[user] >= self.room_of(user))
-
-    def room_of(self, user: int) -> int:
-        """Bytes that a user may have in the application's state."""
-        row = self.users.table.get(user)
-        return (row.bytes_max if row is not None else 0) or self._size_max // 2
+        return self.is_full or (user > 0 and self.owners.is_full(user))
 
     def _forbidden(self, ops: Iterable[Any]) -> Refusal:
         return Refusal("forbidden", tuple(dict.fromkeys(right for op in ops for right in self.application.needs(op))))
@@ -366,6 +362,7 @@ class ReplicatedState:
                 self.noops += 1
                 self._since_barrier = 0
                 sessions.end_generation()
+                self.owners.weigh()
                 self._weigh()
             elif isinstance(command, Seal):
                 results.append(self._apply_seal(command))
@@ -403,6 +400,11 @@ class ReplicatedState:
         length = max(self.sessions.expiry_slots // GENERATIONS_KEPT, 1)
         has_changed = self._is_too_large() is not self.is_full
         return self._since_barrier >= length or self.sessions.wants_barrier or has_changed
+
+    @property
+    def wants_weighing(self) -> bool:
+        """A user has filled his part of the state, or has room again: somebody should propose `WEIGH`."""
+        return not self.is_ordered and bool(self.owners.misjudged())
 
     def tables(self) -> dict[int, Parts[Any, Any]]:
         """By the numbers that they have in snapshots: the sessions, the application's tables, the users."""

@@ -57,6 +57,8 @@ class User(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Certificates that were issued before do not count any more."""
     bytes_max: int = 0
     """See `UserChange`."""
+    is_full: bool = False
+    """He had no room left when he was weighed last, see `paxos_twisted.core.owners`."""
 
 
 class Key(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -126,9 +128,9 @@ class Users:
         self.are_there = bool(self._numbers)
         self.on_change()
 
-    def knows(self, name: str) -> bool:
-        """Whether there is such a user, or ever was."""
-        return name in self._numbers
+    def called(self, name: str) -> int:
+        """The number of the user who has this name, or had it last; 0: nobody but the operator."""
+        return self._numbers.get(name, 0)
 
     def number_of(self, who: Who | None) -> int:
         """The number of the user whom a certificate names. Who needs none, as all is in clear text, counts as the
@@ -178,7 +180,7 @@ class Users:
         name = change.name
         if name == OPERATOR and change.kind in ("set", "remove", "limit"):
             return "operator"
-        number = self._numbers.get(name, 0)
+        number = self.called(name)
         known = self.table.get(number) if number else None
         is_there = name == OPERATOR or (known is not None and known.rights is not None)
         if change.kind in ("token", "password"):

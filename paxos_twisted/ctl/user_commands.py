@@ -106,9 +106,7 @@ def users(
     table = Table("user", "may", "has written", box=box.SIMPLE_HEAD, pad_edge=False)
     table.add_row("operator", "all")
     for one in found:
-        room = (
-            f"{one['bytes'] / 2**20:.0f} of {one['bytes_max'] / 2**20:.0f} MiB" if one["bytes_max"] else "not counted"
-        )
+        room = f"{one['bytes'] / 2**20:.0f} of {one['bytes_max'] / 2**20:.0f} MiB"
         table.add_row(one["name"], ", ".join(one["rights"]), room)
     Console(markup=False, highlight=False).print(table)
 

@@ -75,7 +75,7 @@ class Guard:
             if who is None or who.kind == NODE or who.name == OPERATOR or is_scrape:
                 return
             raise Refusal("the node reads its log, and knows no users yet", 503)
-        if is_scrape and not clients.users.knows(PROMETHEUS):
+        if is_scrape and not clients.users.called(PROMETHEUS):
             return
         try:
             number = clients.log_in.number_of(who, token)

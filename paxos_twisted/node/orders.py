@@ -238,7 +238,7 @@ class Orders:
                         "name": user.name,
                         "rights": user.rights,
                         "bytes": driver.state.owners.used[number],
-                        "bytes_max": driver.state.room_of(number) if driver.is_ordered else None,
+                        "bytes_max": driver.state.owners.room_of(number),
                     }
                     for number, user in users.table.items()
                     if number and user.rights is not None
@@ -246,8 +246,6 @@ class Orders:
             }
         if driver.state.application.format < USERS:
             raise Refusal("this cluster does not know users yet; type: paxosctl members upgrade")
-        if change.kind == "limit" and not driver.is_ordered:
-            raise ValueError("with the engine epaxos only the whole state has a limit: state_mib")
         done: Deferred[Outcome] = Deferred()
         self._inputs.call(driver.change_users, change, done.callback)
 

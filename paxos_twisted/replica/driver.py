@@ -14,6 +14,7 @@ import msgspec
 
 from paxos_twisted.core.command import (
     BARRIER,
+    WEIGH,
     Command,
     Run,
     Seal,
@@ -657,8 +658,9 @@ class Driver:
             self.clients.reply(client, answer)
 
     def _propose_barrier_if_due(self) -> None:
-        """End a generation of sessions: one replica after the other may propose it, so that few do at once."""
-        if not self.state.wants_barrier:
+        """End a generation of sessions, or weigh the users: one replica after the other may, so that few do at once."""
+        wanted = BARRIER if self.state.wants_barrier else WEIGH if self.state.wants_weighing else None
+        if wanted is None:
             self._barrier_ms = None
             return
         if self._barrier_ms is None:
@@ -667,7 +669,7 @@ class Driver:
             self._barrier_ms = self._now_ms + rank * BARRIER_STEP_MS
         if self._now_ms >= self._barrier_ms and self.engine.takes_commands:
             self._barrier_ms = self._now_ms + len(self.addresses) * BARRIER_STEP_MS
-            self.engine.on_propose(Batch(BARRIER, 1))
+            self.engine.on_propose(Batch(wanted, 1))
 
 
 def _nothing(*_: object) -> None:

@@ -1,5 +1,6 @@
 """The state has a quota: all replicas find alike that it is full, and reads and deletes go on."""
 
+from itertools import count
 from typing import Any
 
 import pytest
@@ -16,7 +17,7 @@ from paxos_twisted.apps.bank.state_machine import (
 )
 from paxos_twisted.apps.kv.limits import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX
 from paxos_twisted.apps.kv.state_machine import CompareAndSet, Delete, Get, KeyValueStore, Put, Value
-from paxos_twisted.core.command import Barrier, Command, Series, UserChange
+from paxos_twisted.core.command import WEIGH, Barrier, Command, Series, UserChange, array_of
 from paxos_twisted.core.replicated import ReplicatedState, digest_of, is_refusal, pieces_of
 from paxos_twisted.core.users import session_id
 from paxos_twisted.limits import LIMITS, ROW_BYTES, STATE_EXCESS_MIB
@@ -164,6 +165,45 @@ def test_a_user_has_his_part_of_the_state_and_leaves_the_rest_to_others() -> Non
     other = ReplicatedState(KeyValueStore(), 10**6, state_mib=1)
     other.install(state.applied, [*pieces_of(state)], digest_of(state.applied, [*pieces_of(state)]))
     assert +other.owners.used == +state.owners.used
+
+
+def test_without_one_order_users_are_weighed_where_all_replicas_have_applied_the_same() -> None:
+    one, other, late = (ReplicatedState(KeyValueStore(), 10**6, is_ordered=False) for _ in range(3))
+    seqs = count(1)
+
+    def by(user: int, op: Any) -> Command[Any]:
+        return Command(session_id(user, next(seqs)), 0, 1, 1, op)
+
+    def apply(*commands: Any) -> list[bool]:
+        """Which are refused. The other replica has the other order."""
+        results = one.apply(one.applied + 1, commands)
+        assert other.apply(other.applied + 1, commands[::-1]) == results[::-1]
+        assert [*pieces_of(one)] == [*pieces_of(other)]
+        late.install(one.applied, [*pieces_of(one)], digest_of(one.applied, [*pieces_of(one)]))
+        assert one.wants_weighing is other.wants_weighing is late.wants_weighing
+        return [is_refusal(result) for result in results]
+
+    for kind, name in ("set", "ann"), ("set", "ben"), ("limit", "ann"):
+        apply(UserChange("", 1, kind, name, ("all",), bytes_max=1000))  # type: ignore[arg-type]
+    assert apply(by(1, Put("a", bytes(1000))), by(1, Put("b", b""))) == [False, False]
+    assert one.wants_weighing
+    apply(*one.decoder.decode(array_of(WEIGH, 1)))
+    assert (one.wants_weighing, one.birth) == (False, 0), "no session has become older"
+    assert apply(by(1, Put("c", b"")), by(2, Put("d", b"")), by(1, Delete("a"))) == [True, False, False]
+    assert one.wants_weighing
+    apply(*one.decoder.decode(array_of(WEIGH, 1)))
+    assert apply(by(1, Put("c", b""))) == [False]
+    apply(UserChange("", 1, "limit", "ann", bytes_max=10))
+    assert apply(by(1, Put("e", b""))) == [True], "a new limit counts at once"
+
+
+@pytest.mark.parametrize("kind", [DEPOSIT, WITHDRAW, TRANSFER, 99])
+def test_whatever_opens_an_account_has_one_order_with_others_that_do(kind: int) -> None:
+    bank, op = Bank(), BankOp(kind, 17, 1)
+    bank.apply(op, 1)
+    assert bank.accounts.get(17) is not None
+    for footprints in [bank.footprint(op)], bank.footprints_of_series(BankSeries.of([op])):
+        assert any(one.writes and 17 in one.keys for one in footprints)
 
 
 @pytest.mark.parametrize("is_series", [False, True])

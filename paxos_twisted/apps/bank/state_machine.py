@@ -15,7 +15,6 @@ from paxos_twisted.limits import SERIES_MAX
 Account = Annotated[int, Meta(ge=0, le=BANK_ACCOUNT_MAX)]
 
 BALANCE, DEPOSIT, WITHDRAW, TRANSFER = range(4)
-WRITING: Final = frozenset((DEPOSIT, WITHDRAW, TRANSFER))
 KIND_NAMES = ("balance", "deposit", "withdraw", "transfer")
 
 
@@ -161,14 +160,14 @@ class Bank(Application):
         return "ok" if result.error is None else "rejected"
 
     def footprint(self, op: BankOp) -> Footprint:
-        """The accounts of the transaction."""
+        """The accounts of the transaction. One of an unknown kind writes, too: it opens its account."""
         if op.kind == TRANSFER:
             return Footprint((op.account, op.to))
-        return Footprint((op.account,), writes=op.kind in (DEPOSIT, WITHDRAW))
+        return Footprint((op.account,), writes=op.kind != BALANCE)
 
     def footprints_of_series(self, ops: BankSeries) -> Sequence[Footprint]:
         """The accounts that are written, and those that are read."""
-        written = {account for kind, account in zip(ops.kinds, ops.accounts, strict=True) if kind in WRITING}
+        written = {account for kind, account in zip(ops.kinds, ops.accounts, strict=True) if kind != BALANCE}
         if TRANSFER in ops.kinds:
             written.update([to for kind, to in zip(ops.kinds, ops.to, strict=True) if kind == TRANSFER])
         read = set(ops.accounts) - written

@@ -503,9 +503,10 @@ class Cluster:
         self.note(lambda: f"the members shall be {seats!r}")
         ask()
 
-    def change_users(self, kind: Any, name: str, rights: tuple[str, ...] = ()) -> None:
+    def change_users(self, kind: Any, name: str, rights: tuple[str, ...] = (), bytes_max: int = 0) -> None:
         """As `paxosctl users`: ordered again until somebody says that it is done."""
-        change = UserChange(f"{self.scheduler.now_ms}-{name}", self.scheduler.now_ms, kind, name, rights)
+        now_ms = self.scheduler.now_ms
+        change = UserChange(f"{now_ms}-{name}", now_ms, kind, name, rights, bytes_max=bytes_max)
         self.invariants.on_request(msgspec.msgpack.encode(change))
         done: list[str] = []
         order = (

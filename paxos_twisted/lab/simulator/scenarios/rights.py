@@ -1,4 +1,6 @@
-"""Users whose rights change while they work. [paxos_twisted.core.users]"""
+"""Users whose rights and room change while they work. [paxos_twisted.core.users]"""
+
+from msgspec.structs import replace
 
 from paxos_twisted.lab.simulator.nemesis import Mix, Nemesis
 from paxos_twisted.lab.simulator.scenario import PIPELINED, Stage, scenario
@@ -33,6 +35,25 @@ def rights_change(stage: Stage) -> None:
     stage.tell(f"{refused} requests were forbidden, {cluster.answered()} were answered")
 
 
+def room_runs_out(stage: Stage) -> None:
+    """Users fill their parts of the state and take over each other's rows, while nodes crash and fetch snapshots."""
+    cluster = stage.make(3, snapshot_every=30)
+    habits = replace(PIPELINED, accounts=200, transfer_share=0.3)
+    for name in NAMES:
+        cluster.change_users("set", name, ("all",))
+    cluster.run(500)
+    for name in NAMES:
+        cluster.change_users("limit", name, bytes_max=stage.rng.randrange(300, 1500))
+        cluster.add_clients(2, habits, name=name)
+    mix = dict.fromkeys(Mix.__struct_fields__, 0.0) | {"kill": 2.0, "partition": 1.0, "freeze": 1.0}
+    Nemesis(cluster, Mix(**mix), cluster.stream("nemesis"), 400, cluster.scheduler.now_ms + 1000)
+    cluster.run(1000)
+    cluster.run_until(lambda: "quota" in cluster.model.refused_reasons.values(), 20_000, "somebody has no room left")
+    cluster.finish(2 * cluster.liveness_ms())
+
+
 for engine in ("multipaxos", "epaxos", "primary-backup"):
     limits = small(slots_kept=0, piece_bytes=100, truncate_rows=4)
     scenario(35, f"rights-change-{engine}", "XO, EQ", limits, engine=engine)(rights_change)
+    if engine == "epaxos":  # where all commands have one order, nothing depends on faults
+        scenario(35, "room-runs-out", "EQ", limits, engine=engine)(room_runs_out)
