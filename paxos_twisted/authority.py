@@ -2,6 +2,7 @@
 
     certs/ca.crt                     whom to trust
     certs/ca.key             0600    signs; it is needed where certificates are made, and never on another machine
+    certs/ca.dates                   when it has made certificates for whom, so that each can be taken back
     certs/node-1.crt, .key   0600    of each node
     certs/operator.crt, .key 0600    of whoever has made the cluster
 
@@ -15,6 +16,7 @@ import ipaddress
 import os
 import secrets
 import sys
+import time
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -24,7 +26,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from paxos_twisted.identity import AUTHORITY, NODE, OPERATOR, SERIAL_BITS, USER, USERS, IdentityError
+from paxos_twisted.identity import AUTHORITY, DATES, NODE, OPERATOR, SERIAL_BITS, USER, USERS, IdentityError
 
 DAYS: Final = 365
 AUTHORITY_DAYS: Final = 3650
@@ -130,15 +132,18 @@ def _sign(folder: Path, name: str, path: str, hosts: list[str], days: int) -> No
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     builder = builder.add_extension(x509.ExtendedKeyUsage(usages), False)
     builder = builder.add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), False)
+    signed = builder.sign(signer, hashes.SHA256())
+    with (folder / DATES).open("a", encoding="ascii") as dates:
+        dates.write(f"{name} {signed.serial_number >> SERIAL_BITS}\n")
     _write_key(folder / f"{name}.key", own)
-    pem = builder.sign(signer, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
-    _write(folder / f"{name}.crt", pem, 0o644)
+    _write(folder / f"{name}.crt", signed.public_bytes(serialization.Encoding.PEM), 0o644)
 
 
 def _builder(
     subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, uri: str, hosts: list[str], days: int
 ) -> x509.CertificateBuilder:
-    now = dt.datetime.now(dt.UTC)
+    now_ms = time.time_ns() // 1_000_000
+    now = dt.datetime.fromtimestamp(now_ms / 1000, dt.UTC)
     names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(uri)]
     for host in dict.fromkeys(hosts):
         try:
@@ -150,7 +155,7 @@ def _builder(
         .subject_name(subject)
         .issuer_name(issuer)
         .public_key(key)
-        .serial_number(int(now.timestamp() * 1000) << SERIAL_BITS | secrets.randbits(SERIAL_BITS))
+        .serial_number(now_ms << SERIAL_BITS | secrets.randbits(SERIAL_BITS))
         .not_valid_before(now - AHEAD)
         .not_valid_after(now + dt.timedelta(days=days))
         .add_extension(x509.SubjectAlternativeName(names), False)

@@ -43,7 +43,10 @@ NO_CHECK_TIME: Final = ssl.VerifyFlags(0x200000)
 
 SERIAL_BITS: Final = 64
 """Random bits of a certificate's serial number. Before them stands when it was issued, in milliseconds since 1970: so
-"all that were issued before" can be taken back, and nobody has to keep a list."""
+"all that were issued before" can be taken back, and no node has to keep a list."""
+
+DATES: Final = f"{AUTHORITY}.dates"
+"""The file with a line for each certificate that was made: its name and that date, be it right or wrong."""
 
 DAY_S: Final = 86_400
 NODE_GRACE_S: Final = 30 * DAY_S
@@ -157,6 +160,15 @@ def who_in(certificate: Certificate) -> Who | None:
         return None
     issued_ms = int(certificate.get("serialNumber", "0"), 16) >> SERIAL_BITS
     return Who(parts[0], parts[1], parts[2], issued_ms if issued_ms < 1 << 48 else 0)
+
+
+def dates_of(folder: Path, name: str) -> list[int]:
+    """When certificates of this name were issued, as far as the folder tells; the latest date last."""
+    try:
+        text = (folder / DATES).read_text("ascii", "replace")
+    except OSError:
+        return []
+    return sorted(map(int, re.findall(rf"^{re.escape(name)} (\d{{1,14}})$", text, re.MULTILINE)))
 
 
 def end_of(certificate: Certificate) -> float:

@@ -140,6 +140,13 @@ REPLY_FRAME_BYTES_MAX: Final = 2 * 1024 * 1024
 SERIES_RESULT_BYTES_MAX: Final = 24
 """One result of an application that takes series: the bank's longest has 20 bytes."""
 
+DATES_MAX: Final = 32
+"""Certificates of one user that can be taken back by their dates, as a clock was ahead. The latest dates count."""
+
+WRONG_CLOCK_MS: Final = 5000
+"""A clock that is so far from another one does not say which certificates are taken back. A nearer one does, because
+other nodes are heard a little late, and a certificate may be only a moment old."""
+
 USERS_MAX: Final = 10_000
 """Rows of the table of users, which holds those that were removed, too. Further ones are refused."""
 

@@ -118,6 +118,9 @@ class UserChange(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False, 
     """… and with "token" until when, since 1970."""
     bytes_max: int = 0
     """With "limit": what the user may have in the application's state; 0: half of it."""
+    issued_ms: tuple[int, ...] = ()
+    """With "log-out" and "remove": the dates of the user's certificates, as far as they are known. Those before
+    `time_ms` end anyway, but a clock may have been ahead."""
 
     client: ClassVar[int] = -1
     seq: ClassVar[int] = 0

@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from paxos_twisted.core.command import CLIENT_ID_MAX, UserChange
 from paxos_twisted.core.table import Table
 from paxos_twisted.identity import NODE, OPERATOR, RENEW, Stranger, Who
-from paxos_twisted.limits import USERS_MAX
+from paxos_twisted.limits import DATES_MAX, USERS_MAX, WRONG_CLOCK_MS
 from paxos_twisted.types import ClientId
 
 Holder = TypeVar("Holder")
@@ -59,6 +59,29 @@ class User(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """See `UserChange`."""
     is_full: bool = False
     """He had no room left when he was weighed last, see `paxos_twisted.core.owners`."""
+    ahead_ms: tuple[int, ...] = ()
+    """Later dates of certificates that do not count either: they were made by a clock that was ahead."""
+
+    def logged_out(self, change: UserChange) -> "User":
+        """The same user, whose certificates do not count any more."""
+        since_ms = max(self.since_ms, change.time_ms)
+        ahead_ms = sorted({date for date in self.ahead_ms + change.issued_ms if date > since_ms})
+        return replace(self, since_ms=since_ms, ahead_ms=tuple(ahead_ms[-DATES_MAX:]))
+
+    def check(self, who: Who, now_ms: int) -> None:
+        """Whether a certificate of his counts.
+
+        Raises:
+            Stranger: it was taken back, or may have been.
+        """
+        named = who if who.kind == NODE else who.name
+        if who.issued_ms <= self.since_ms or who.issued_ms in self.ahead_ms:
+            raise Stranger(f"this certificate of {named} was taken back; for a new one, {RENEW}")
+        if self.since_ms and who.issued_ms > now_ms + WRONG_CLOCK_MS:
+            raise Stranger(
+                f"this certificate of {named} is dated ahead of this node's clock, so it may be older than the last "
+                f"log-out; look at the clocks, then, {RENEW}"
+            )
 
 
 class Key(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -132,9 +155,9 @@ class Users:
         """The number of the user who has this name, or had it last; 0: nobody but the operator."""
         return self._numbers.get(name, 0)
 
-    def number_of(self, who: Who | None) -> int:
+    def number_of(self, who: Who | None, now_ms: int) -> int:
         """The number of the user whom a certificate names. Who needs none, as all is in clear text, counts as the
-        operator, and so do nodes.
+        operator, and so do nodes. `now_ms`: the date at the node that is asked.
 
         Raises:
             Stranger: there is no such user, or the certificate was taken back.
@@ -143,15 +166,15 @@ class Users:
             return 0
         if who.kind == NODE:
             gone = self.table.get(self._numbers.get(f"{NODE}-{who.name}", -1))
-            if gone is not None and who.issued_ms <= gone.since_ms:
-                raise Stranger(f"this certificate of {who} was taken back; for a new one, {RENEW}")
+            if gone is not None:
+                gone.check(who, now_ms)
             return 0
         number = 0 if who.name == OPERATOR else self._numbers.get(who.name, -1)
         user = self.table.get(number)
         if number < 0 or (user is not None and user.rights is None):
             raise Stranger(f"there is no user {who.name}; to let {who.name} in, type: paxosctl users add {who.name}")
-        if user is not None and who.issued_ms <= user.since_ms:
-            raise Stranger(f"this certificate of {who.name} was taken back; for a new one, {RENEW}")
+        if user is not None:
+            user.check(who, now_ms)
         return number
 
     def may(self, number: int, needed: Iterable[str]) -> bool:
@@ -191,7 +214,8 @@ class Users:
             for key in self._keys_of(number):
                 self.keys.pop(key)
         if name == OPERATOR:
-            self.table.writable(0)[0] = User(name, (ALL,), change.time_ms)
+            row = replace(self.table.get(0) or User(name, (ALL,)), since_ms=0)  # a wrong date must not lock him out
+            self.table.writable(0)[0] = row.logged_out(change)
             return "done"
         if known is not None and known.rights is not None:
             if change.kind == "set":
@@ -200,7 +224,7 @@ class Users:
                 row = replace(known, bytes_max=change.bytes_max)
             else:
                 rights = None if change.kind == "remove" else known.rights
-                row = replace(known, rights=rights, since_ms=max(known.since_ms, change.time_ms))
+                row = replace(known.logged_out(change), rights=rights)
             self.table.writable(number)[number] = row
             return "done"
         is_node = change.kind == "log-out" and name.startswith(f"{NODE}-")  # its row is that of a removed user
@@ -209,8 +233,8 @@ class Users:
         new = max(self._numbers.values(), default=0) + 1
         if new == NUMBERS or (known is None and len(self.table) >= USERS_MAX):
             return "full"
-        since_ms = max(0 if known is None else known.since_ms, change.time_ms if is_node else 0)
-        self.table.writable(new)[new] = User(name, None if is_node else change.rights, since_ms)
+        row = User(name, None) if known is None else User(name, None, known.since_ms, ahead_ms=known.ahead_ms)
+        self.table.writable(new)[new] = row.logged_out(change) if is_node else replace(row, rights=change.rights)
         if known is not None:  # only now, so that the highest number is always there
             self.table.pop(number)
         self._numbers[name] = new

@@ -14,8 +14,8 @@ from rich.table import Table
 from paxos_twisted.config.config import Config
 from paxos_twisted.core.users import digest_of
 from paxos_twisted.ctl.command_line import EXIT_CODES, EXIT_UNKNOWN, Settings, fail, options, print_json
-from paxos_twisted.identity import DAY_S, Identity
-from paxos_twisted.limits import PASSWORD_CHARACTERS_MIN, STATE_MIB_MAX
+from paxos_twisted.identity import DAY_S, Identity, dates_of
+from paxos_twisted.limits import DATES_MAX, PASSWORD_CHARACTERS_MIN, STATE_MIB_MAX
 from paxos_twisted.observe.node_api import NodeApi, NodeError, NodeRefused, ask_all, who_asks
 from paxos_twisted.password import token_of
 
@@ -95,6 +95,8 @@ def users(
             order["ends_ms"] = int(time.time() + days * DAY_S) * 1000
         elif action == "limit":
             order["bytes_max"] = (mib or 0) * 2**20
+        elif action in ("log-out", "remove"):
+            order["issued_ms"] = dates_of(config.certs, name)[-DATES_MAX:]
         _order(list(apis.values()), order | ({"key": digest_of(token)} if token else {}))
         if action == "token":
             click.echo(token)

@@ -34,7 +34,7 @@ class LogIn:
             Stranger: it is nobody whom the cluster knows.
         """
         if who is not GUEST:
-            return self._users.number_of(who)
+            return self._users.number_of(who, int(time.time() * 1000))
         if not token:
             raise Stranger("it has neither a certificate of this cluster nor a token")
         name = token.partition(":")[0][:64]

@@ -29,6 +29,9 @@ RIGHTS: Final = {
 SHOWS: Final = ("watch", "audit", "archive")
 """Orders that change nothing and are given again and again: they are not written down."""
 
+UNTOLD: Final = ("key", "issued_ms")
+"""Parts of orders that are not written down: one proves who somebody is, the other tells people nothing."""
+
 KEPT_MAX: Final = 1000
 WORDS_MAX: Final = 300
 """So many characters of an order are kept."""
@@ -89,7 +92,7 @@ class Guard:
         """Write an order down."""
         if order in SHOWS or (order == "users" and not about):
             return
-        shown = {name: about[name] for name in about if about[name] and name != "key"}  # it proves who somebody is
+        shown = {name: about[name] for name in about if about[name] and name not in UNTOLD}
         words = " ".join((order, *(f"{name}={msgspec.json.encode(shown[name]).decode()}" for name in shown)))
         name = token.partition(":")[0] if who is GUEST and token else str(who or "anybody").removeprefix("user ")
         words, name = visible(words)[:WORDS_MAX], visible(name)[:64]

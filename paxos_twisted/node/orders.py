@@ -20,7 +20,7 @@ from paxos_twisted.core.replicated import Picture
 from paxos_twisted.core.users import Outcome
 from paxos_twisted.formats import NEWEST, USERS
 from paxos_twisted.identity import USERS as USER_NAMES
-from paxos_twisted.limits import NODE_ID_MAX, NODES_MAX, RIGHT_CHARACTERS_MAX, RIGHTS_MAX
+from paxos_twisted.limits import DATES_MAX, NODE_ID_MAX, NODES_MAX, RIGHT_CHARACTERS_MAX, RIGHTS_MAX, WRONG_CLOCK_MS
 from paxos_twisted.net.faults import FaultLayer, format_rule, read_request
 from paxos_twisted.net.reactor import Clock
 from paxos_twisted.node.assemble import Parts
@@ -44,10 +44,6 @@ log = Logger()
 
 DECIDED_S: Final = 1.5
 """A change that is not decided by then may be lost: whoever has ordered it is told so before he stops to listen."""
-
-WRONG_MS: Final = 5000
-"""A clock that is so far from what most nodes believe does not say which certificates are taken back: that date stays.
-A nearer one does, because the others are heard a little late, and a certificate may be only a moment old."""
 
 NOT_DONE: Final = {
     "unknown": "there is no user {name}",
@@ -299,6 +295,7 @@ class _Wish(msgspec.Struct, forbid_unknown_fields=True):
     key: Annotated[str, Meta(pattern="^([0-9a-f]{64})?$")] = ""
     ends_ms: Annotated[int, Meta(ge=0, lt=1 << 53)] = 0
     bytes_max: Annotated[int, Meta(ge=0, lt=1 << 53)] = 0
+    issued_ms: Annotated[tuple[Annotated[int, Meta(ge=0, lt=1 << 53)], ...], Meta(max_length=DATES_MAX)] = ()
 
 
 def _change_of(order: dict[str, Any], date: AgreedTime, members: Sequence[NodeId]) -> UserChange:
@@ -314,7 +311,7 @@ def _change_of(order: dict[str, Any], date: AgreedTime, members: Sequence[NodeId
     if not date.is_known:
         raise Refusal("the node has just started, and does not know yet what date it is")
     now_ms = time.time_ns() // 1_000_000
-    if abs(now_ms - date()) > WRONG_MS:
+    if abs(now_ms - date()) > WRONG_CLOCK_MS:
         now_ms = date()
     return UserChange(secrets.token_hex(8), now_ms, **msgspec.structs.asdict(wish))
 

@@ -83,7 +83,7 @@ def test_nobody_gets_the_number_of_another_user_or_comes_back_with_an_old_certif
 
     def number(name: str, issued_ms: int) -> int | str:
         try:
-            return state.users.number_of(Who("demo", "user", name, issued_ms))
+            return state.users.number_of(Who("demo", "user", name, issued_ms), 100)
         except Stranger as error:
             return str(error)
 
@@ -105,4 +105,19 @@ def test_nobody_gets_the_number_of_another_user_or_comes_back_with_an_old_certif
     copy = a_state()
     copy.install(state.applied, list(pieces_of(state)), digest_of(state.applied, list(pieces_of(state))))
     assert dict(copy.users.table.items()) == dict(state.users.table.items())
-    assert copy.users.number_of(Who("demo", "user", "ann", 21)) == 3
+    assert copy.users.number_of(Who("demo", "user", "ann", 21), 100) == 3
+
+
+@pytest.mark.parametrize(
+    ("who", "name"), [(("user", "ann"), "ann"), (("user", "operator"), "operator"), (("node", "4"), "node-4")], ids=str
+)
+def test_a_certificate_that_was_dated_ahead_does_not_come_back_at_its_date(who: tuple[str, str], name: str) -> None:
+    users = a_state().users
+    users.apply(UserChange("", 0, "set", "ann"))
+    users.apply(UserChange("", 10, "log-out", name, issued_ms=(5, 10**9)))
+    users.apply(UserChange("", 20, "log-out", name))
+    users.apply(UserChange("", 30, "remove", "ann"))
+    users.apply(UserChange("", 40, "set", "ann"))
+    with pytest.raises(Stranger, match="was taken back"):
+        users.number_of(Who("demo", *who, 10**9), 2 * 10**9)
+    users.number_of(Who("demo", *who, 50), 2 * 10**9)

@@ -5,11 +5,13 @@ import os
 import shutil
 import socket
 import threading
+import time
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 from cluster_tools import run, succeed
@@ -17,7 +19,7 @@ from cluster_tools import run, succeed
 from paxos_twisted.authority import issue
 from paxos_twisted.config.certificates import make_certificates
 from paxos_twisted.core.users import digest_of
-from paxos_twisted.identity import Identity, with_token
+from paxos_twisted.identity import DAY_S, Identity, with_token
 from paxos_twisted.lab.local.cluster import LocalCluster
 from paxos_twisted.observe.logs import BURST
 from paxos_twisted.observe.node_api import NodeApi, NodeRefused
@@ -184,6 +186,25 @@ def test_the_certificate_of_a_node_that_is_no_member_is_taken_back(cluster: Loca
         assert "this certificate of node 4 was taken back" in run(*words, env=thief).stderr
     issue(cluster.config.certs, "local", {4: []}, anew=True)
     assert run(*users, env=thief).returncode == 0, "the number may be used again"
+
+
+def test_a_certificate_from_a_clock_that_was_ahead_is_taken_back(cluster: LocalCluster, tmp_path: Path) -> None:
+    certs, node = cluster.config.certs, cluster.config.node(cluster.leader())
+    with patch("time.time_ns", lambda: int(time.time() + 100 * DAY_S) * 10**9):
+        issue(certs, "local", {}, ["cleo"])
+    thief = NodeApi(node.id, node.http, 30, Identity(shutil.copytree(certs, tmp_path / "stolen") / "cleo.crt"))
+    (certs / "cleo.crt").unlink()
+    users = "paxosctl", "-c", cluster.config_path, "users"
+    cluster.apis[node.id].order("users", {"kind": "set", "name": "cleo", "rights": ["observe"]})
+    thief.status()
+    cluster.apis[node.id].order("users", {"kind": "log-out", "name": "cleo"})  # by somebody who does not know of it
+    with pytest.raises(NodeRefused, match="is dated ahead"):
+        thief.status()
+    succeed(*users, "log-out", "cleo")
+    with pytest.raises(NodeRefused, match="was taken back"):
+        thief.status()
+    issue(certs, "local", {}, ["cleo"])
+    NodeApi(node.id, node.http, 30, Identity(certs / "cleo.crt")).status()
 
 
 def test_new_certificates_for_all_while_the_cluster_runs(cluster: LocalCluster) -> None:
