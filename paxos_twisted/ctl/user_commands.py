@@ -119,7 +119,7 @@ def users(
 def audit(settings: Settings, /, **given: Any) -> None:
     """Show who has given which orders to the nodes.
 
-    Each node remembers its last 1000 since it was started. Its log has all that were carried out.
+    Each node keeps the last 1000 that it has carried out, and until it stops those that it has refused.
     """
     answers = ask_all(settings.apis(settings.take(**given).config()).values(), lambda api: api.order("audit", {}))
     failed = {node: answer for node, answer in answers.items() if isinstance(answer, NodeError)}

@@ -1,7 +1,6 @@
 """Who may look at this node or give it an order, and who has given which."""
 
 import time
-from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -11,6 +10,7 @@ from twisted.logger import Logger
 from paxos_twisted.foreign import visible
 from paxos_twisted.identity import GUEST, NODE, OPERATOR, PROMETHEUS, Stranger, Who
 from paxos_twisted.net.clients import ClientPort
+from paxos_twisted.node.audit import Audit, Given
 from paxos_twisted.observe.http import LOOK, Refusal
 
 RIGHTS: Final = {
@@ -32,37 +32,21 @@ SHOWS: Final = ("watch", "audit", "archive")
 UNTOLD: Final = ("key", "issued_ms")
 """Parts of orders that are not written down: one proves who somebody is, the other tells people nothing."""
 
-KEPT_MAX: Final = 1000
 WORDS_MAX: Final = 300
 """So many characters of an order are kept."""
 
 log = Logger()
 
 
-class Given(msgspec.Struct, frozen=True):
-    """An order that was given."""
-
-    time_ms: int
-    """Since 1970."""
-    user: str
-    """As the certificate or token names him; "anybody" where connections are in clear text."""
-    address: str
-    order: str
-    outcome: str
-    """"done", or why not."""
-
-
 class Guard:
-    """Looks at every order. The last KEPT_MAX are kept here, and all that were carried out are in the node's log.
+    """Looks at every order. The last ones are kept in `audit`, and all that were carried out are in the node's log.
 
     Args:
         clients: the port that knows who comes; None while the node is not running.
     """
 
-    def __init__(self, clients: Callable[[], ClientPort | None]) -> None:
-        self.done: deque[Given] = deque(maxlen=KEPT_MAX)
-        self.refused: deque[Given] = deque(maxlen=KEPT_MAX)
-        """Apart from the others: any user can make many of these."""
+    def __init__(self, clients: Callable[[], ClientPort | None], audit: Audit) -> None:
+        self.audit = audit
         self._clients = clients
 
     def check(self, who: Who | None, token: str, order: str) -> None:
@@ -98,7 +82,7 @@ class Guard:
         words, name = visible(words)[:WORDS_MAX], visible(name)[:64]
         given = Given(time.time_ns() // 1_000_000, name, address, words, visible(outcome)[:WORDS_MAX])
         is_done = outcome == "done"
-        (self.done if is_done else self.refused).append(given)
+        self.audit.add(given)
         log.info(
             "{user} at {address} has ordered {order}: {outcome}", is_record=is_done, **msgspec.structs.asdict(given)
         )

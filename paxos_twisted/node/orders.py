@@ -24,6 +24,7 @@ from paxos_twisted.limits import DATES_MAX, NODE_ID_MAX, NODES_MAX, RIGHT_CHARAC
 from paxos_twisted.net.faults import FaultLayer, format_rule, read_request
 from paxos_twisted.net.reactor import Clock
 from paxos_twisted.node.assemble import Parts
+from paxos_twisted.node.audit import Audit
 from paxos_twisted.node.guard import RIGHTS, Guard
 from paxos_twisted.node.watch import Watch
 from paxos_twisted.observe.happenings import Happenings
@@ -67,6 +68,7 @@ class Orders:
         inputs: Inputs,
         parts: Callable[[], Parts | None],
         happenings: Happenings,
+        audit: Audit,
     ) -> None:
         self._config = config
         self._clock = clock
@@ -74,7 +76,7 @@ class Orders:
         self._parts = parts
         self._happenings = happenings
         self._watch: Watch | None = None
-        self.guard = Guard(lambda: None if (parts := self._parts()) is None else parts.clients)
+        self.guard = Guard(lambda: None if (parts := self._parts()) is None else parts.clients, audit)
 
     def actions(self) -> dict[str, Action]:
         """By the name in the path."""
@@ -212,7 +214,7 @@ class Orders:
     def audit(self, order: dict[str, Any]) -> dict[str, Any]:
         """Who has given which order to this node."""
         self._running(order)
-        return {"orders": [*self.guard.done, *self.guard.refused]}
+        return {"orders": [*self.guard.audit.done, *self.guard.audit.refused]}
 
     def users(self, order: dict[str, Any]) -> "dict[str, Any] | Deferred[dict[str, Any]]":
         """Who may do what; or {"kind", "name", "rights"}: change that, see `UserChange`.

@@ -42,6 +42,7 @@ from paxos_twisted.net.tls import EncryptedPort, Handshakes, OpenPort
 from paxos_twisted.net.transport import Sockets
 from paxos_twisted.net.turn import Turn
 from paxos_twisted.node.assemble import Parts, assemble, message_type
+from paxos_twisted.node.audit import Audit
 from paxos_twisted.node.epochs import Epochs
 from paxos_twisted.node.extras import NO_EXTRAS, Extras
 from paxos_twisted.node.front_door import FrontDoor
@@ -114,6 +115,7 @@ def make_node(
     if first_start:
         create(node.data_dir, config.shared.cluster, node.id)
     own = _look_up_own([node.listen, node.http, extras.service])
+    audit = Audit(node.data_dir)
 
     def make() -> NodeService:
         format_no, standing = told_by(node.data_dir)
@@ -126,6 +128,7 @@ def make_node(
             again=make,
             format_no=format_no,
             identity=identity,
+            audit=audit,
             own=own,
             tune=tune,
             environ=os.environ if environ is None else environ,
@@ -148,6 +151,7 @@ class NodeService(MultiService):
         again: "Callable[[], NodeService]",
         format_no: int,
         identity: Identity | None,
+        audit: Audit,
         own: Mapping[str, Found],
         tune: bool,
         environ: Mapping[str, str],
@@ -158,6 +162,7 @@ class NodeService(MultiService):
         self.config = config
         self.node = node
         self.reactor = reactor
+        self.audit = audit
         self.parts: Parts | None = None
         """Engine, driver, links …, once the log has been read."""
         self.port: ListeningPort | None = None
@@ -478,7 +483,9 @@ class NodeService(MultiService):
         clock = cast(IReactorTime, self.reactor)
         where = self.config.node(self.node).http
         if where is not None:
-            orders = Orders(self.config, self.reactor, self.inputs, lambda: self.parts, self.events.happenings)
+            orders = Orders(
+                self.config, self.reactor, self.inputs, lambda: self.parts, self.events.happenings, self.audit
+            )
             site: Any = make_site(
                 clock,
                 registry=self.registry,

@@ -209,8 +209,12 @@ def test_a_certificate_from_a_clock_that_was_ahead_is_taken_back(cluster: LocalC
 
 def test_new_certificates_for_all_while_the_cluster_runs(cluster: LocalCluster) -> None:
     succeed("paxosctl", "-c", cluster.config_path, "certs", "renew")
+    cluster.apis[NodeId(3)].order("snapshot", {})
+    given = cluster.apis[NodeId(3)].order("audit", {})["orders"]
     cluster.restart(NodeId(3))
     cluster.wait_ready()
+    kept = cluster.apis[NodeId(3)].order("audit", {})["orders"]
+    assert kept == [order for order in given if order["outcome"] == "done"], "and the record outlasts the process"
     assert succeed("bankclient", "-c", cluster.config_path, "balance", 17) == "account 17: balance 100\n"
 
 

@@ -452,7 +452,9 @@ def test_a_full_disk_is_told_to_the_engine_and_taken_back(cluster: Cluster) -> N
 
 def orders(cluster: Cluster, node: int) -> Orders:
     service = cluster.nodes[node]
-    return Orders(service.config, service.reactor, service.inputs, lambda: service.parts, service.events.happenings)
+    return Orders(
+        service.config, service.reactor, service.inputs, lambda: service.parts, service.events.happenings, service.audit
+    )
 
 
 def test_orders_are_obeyed(cluster: Cluster) -> None:
