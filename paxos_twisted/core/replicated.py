@@ -234,7 +234,7 @@ class ReplicatedState:
         if is_new:
             try:
                 user, needs = user_of(series.client), self.application.needs
-                if user and not all(self.users.may(user, needs(op)) for op in series.ops):
+                if user and not self.users.may(user, {right for op in series.ops for right in needs(op)}):
                     raise _Forbidden
                 if self._has_no_room(user) and any(map(self.application.adds, series.ops)):
                     raise _NoRoom

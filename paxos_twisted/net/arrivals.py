@@ -150,7 +150,9 @@ class Arrivals:
         if self._taking_in != self._turn.turns:
             self._taking_in, self._left = self._turn.turns, self._limits.price_open
             shares.compare(self._turn.now)
-        share = shares.room(requests.open_price) if shares.greedy != NOBODY or greedy_line.frames else 0
+        elif shares.used:  # only behind the flush: before it, what is decided but not yet applied counts as done
+            shares.on_flushed(requests.open_price)
+        share = shares.room
         while self._arrived or self._line.frames or (share > 0 and greedy_line.frames):
             room = requests.room
             must_wait = bool(self._line.frames) or room <= 0 or self._left <= 0

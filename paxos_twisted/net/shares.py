@@ -23,10 +23,10 @@ PORTION: Final = 256
 PRICE_PER_S: Final = 3000
 """… so much for each second that the last one took, if that is more: a long way to the other nodes is filled."""
 
-PAUSE: Final = 3.5
+PAUSE: Final = 4.0
 """A pause is so many times as long as the portion took here: the other nodes apply it later, and take as long. But …"""
 
-PAUSE_PER_PRICE_S: Final = 0.0003
+PAUSE_PER_PRICE_S: Final = 0.0004
 """… no longer than this for each command in it: while a portion only waits for the network, it hinders nobody."""
 
 PRICE_WITHOUT_PAUSE: Final = 16
@@ -55,13 +55,14 @@ class Shares:
         self.asked: defaultdict[int, float] = defaultdict(float)
         """Of each user, since they were compared last: the price of each request times the seconds that it spends here.
         That tells how much he asks for at once, however fast he is served. [Little's law]"""
+        self.used = 0
+        """Of the portion that is under way."""
         self._lately: dict[int, tuple[float, float]] = {}  # the same of the time before, and when he asked last
         self._clock = clock
         self._soon = soon
         self._looked_at = clock.seconds()
         self._portion = PORTION
         self._taken = 0  # the price of all that was ever taken, of anybody
-        self._used = 0  # of the portion that is under way
         self._since = 0.0  # when that began
         self._end = 0  # it is done when so much of `_taken` is
         self._is_pausing = False
@@ -82,22 +83,26 @@ class Shares:
         """Requests have gone to the driver, in a turn that began at `since`."""
         self._taken += price
         if is_greedy:
-            if not self._used:
+            if not self.used:
                 self._since, self._end = since, self._taken
-            self._used += price
-            if self._used >= self._portion:
+            self.used += price
+            if self.used >= self._portion:
                 self._end = self._taken
 
-    def room(self, open_price: int) -> int:
-        """What further requests of the greedy user may cost now. `open_price`: of all that is taken and not done."""
-        if self._used and self._taken - open_price >= self._end:
+    @property
+    def room(self) -> int:
+        """What further requests of the greedy user may cost now."""
+        return 0 if self._is_pausing else self._portion - self.used
+
+    def on_flushed(self, open_price: int) -> None:
+        """The portion may be done. `open_price`: of all that is taken and not done."""
+        if self._taken - open_price >= self._end:
             took_s = self._clock.seconds() - self._since
-            if self._used > PRICE_WITHOUT_PAUSE and took_s > 0 and self.greedy != NOBODY:
+            if self.used > PRICE_WITHOUT_PAUSE and took_s > 0 and self.greedy != NOBODY:
                 self._is_pausing = True
-                pause_s = min(PAUSE * took_s, PAUSE_PER_PRICE_S * self._used, LATELY_S / 2)
+                pause_s = min(PAUSE * took_s, PAUSE_PER_PRICE_S * self.used, LATELY_S / 2)
                 self._clock.callLater(pause_s, self._go_on)
-            self._used, self._portion = 0, max(PORTION, int(PRICE_PER_S * took_s))
-        return 0 if self._is_pausing else self._portion - self._used
+            self.used, self._portion = 0, max(PORTION, int(PRICE_PER_S * took_s))
 
     def _go_on(self) -> None:
         self._is_pausing = False

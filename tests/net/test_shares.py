@@ -22,7 +22,13 @@ def answers(loads: dict[int, tuple[int, int]], modest_until_s: float = 1.0) -> C
         driver.open_price += 1
         driver.price_max -= 1
 
-    driver.on_each = on_taken
+    def apply() -> None:
+        """What is decided is no longer open, but the next flush has all the work with it."""
+        shell.clock.rightNow += 0.00005 * len(decided)
+        decided.clear()
+
+    decided: list[object] = []
+    driver.on_each, shell.on_flush = on_taken, apply
     for user in GREEDY, MODEST:
         shell.clients.users.apply(UserChange("", 0, "set", f"u{user}", ("all",)))
     for user, (connections, outstanding) in loads.items():
@@ -31,11 +37,13 @@ def answers(loads: dict[int, tuple[int, int]], modest_until_s: float = 1.0) -> C
             wires[client].say(*[request(client=client)] * outstanding)
     while shell.clock.seconds() < 1.0:
         run, driver.taken = driver.taken, []
-        shell.clock.advance(0.001 + 0.00005 * len(run))
+        shell.clock.advance(0.001)
+        decided += run
         driver.open_price -= len(run)
         driver.price_max = LIMITS.price_open - driver.open_price
-        shell.turn.soon()
-        shell.end_turn()
+        for _ in "that applies", "that reads":
+            shell.turn.soon()
+            shell.end_turn()
         for raw, command in run:
             user = user_of(command.client)
             counts[user] += shell.clock.seconds() > 0.5
@@ -51,7 +59,7 @@ def test_a_user_with_a_hundred_connections_slows_another_by_half_at_most(
 ) -> None:
     together = answers({GREEDY: greedy, MODEST: modest})
     assert together[MODEST] >= answers({MODEST: modest})[MODEST] / 2
-    assert together[GREEDY] >= answers({GREEDY: greedy})[GREEDY] / 6
+    assert together[GREEDY] >= answers({GREEDY: greedy})[GREEDY] / 8
 
 
 def test_a_user_who_is_alone_again_gets_everything() -> None:
