@@ -9,6 +9,7 @@ import json
 import os
 import re
 import shutil
+import socket
 import ssl
 import subprocess
 import sys
@@ -17,8 +18,11 @@ import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
+from itertools import product
 from pathlib import Path
 
+import msgspec
 import pytest
 from paxos_twisted_client import connect
 from test_inventory_checks import load
@@ -26,7 +30,13 @@ from virtual import host, image, network
 from virtual.main import _traces
 from virtual.plan import Lab, LabError
 
+from paxos_twisted.config import config
+from paxos_twisted.config.certificates import make_certificates
+from paxos_twisted.formats import NEWEST
 from paxos_twisted.lab.local.cluster import LocalCluster
+from paxos_twisted.types import NodeId
+from paxos_twisted.wire.frames import frame
+from paxos_twisted.wire.handshake import PROTOCOL_VERSION, ClientHello, PeerHello, Rejected
 
 ANSIBLE = Path(__file__).resolve().parents[2] / "ansible"
 
@@ -36,6 +46,9 @@ SUBNET = "10.79.79.0/24"
 SECRETS = ANSIBLE / ".secrets" / "virtual-10.79.79"
 
 PROGRAMS = f"{Path(sys.executable).parent}{os.pathsep}{os.environ.get('PATH', '')}"
+
+SO_RCVBUFFORCE = 33
+"""Lets root have a buffer of any size."""
 
 pytestmark = [pytest.mark.integration, pytest.mark.lab]
 
@@ -95,10 +108,8 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
         run("./paxoslab", "up", "--data-mb", "300")
         yield run
     finally:
-        for socket in sockets.iterdir():
-            subprocess.run(
-                ["ssh", "-o", f"ControlPath={socket}", "-O", "exit", "lab"], capture_output=True, check=False
-            )
+        for path in sockets.iterdir():
+            subprocess.run(["ssh", "-o", f"ControlPath={path}", "-O", "exit", "lab"], capture_output=True, check=False)
         run("./paxoslab", "down")
         shutil.rmtree(SECRETS, ignore_errors=True)
     assert _traces(Lab.of(SUBNET)) == []
@@ -188,6 +199,48 @@ def test_a_deployed_node_shows_the_metrics_of_a_local_one(run: Run, tmp_path: Pa
     context.load_cert_chain(SECRETS / "prometheus.crt", SECRETS / "prometheus.key")
     with urllib.request.urlopen("https://10.79.79.1:7201/metrics", timeout=10, context=context) as page:
         assert shown(page.read().decode()) == local
+
+
+def test_a_stranger_with_a_sniffer_and_the_configuration_gets_nothing(run: Run, tmp_path: Path) -> None:
+    def inside(words: str) -> str:
+        return run("./paxoslab", "ssh", "node1", f"sudo PAXOS_CONFIG=/etc/paxosnode/cluster.yml {words}")
+
+    before, account = processes(run), 4711471147
+    with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3)) as wire:
+        wire.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, 1 << 26)
+        wire.bind((Lab.of(SUBNET).machine("node1").cable, 0))
+        wire.settimeout(60)
+        inside("paxosctl users add evelyn")
+        token = inside("paxosctl users token evelyn").strip()
+        inside(f"bankclient deposit {account} 100")
+        assert "it needs the right 'account 1'" in inside(f"PAXOS_TOKEN={token} bankclient withdraw 1 1 2>&1 || true")
+        urllib.request.urlopen("http://10.79.79.1:7201/livez", timeout=30).close()
+        while b"GET /livez" not in (packet := wire.recv(1 << 17)):  # this page is for everybody
+            assert not any(word in packet for word in (b"evelyn", token[-20:].encode(), account.to_bytes(8, "big")))
+
+    (tmp_path / "cluster.yml").write_text(inside("cat /etc/paxosnode/cluster.yml"))
+    stolen = config.load(tmp_path / "cluster.yml")
+    make_certificates(stolen)
+    guest, forger = (ssl._create_unverified_context() for _ in range(2))
+    forger.load_cert_chain(stolen.certs / "node-2.crt", stolen.certs / "node-2.key")
+    hellos = (
+        PeerHello(NEWEST, "virtual", NodeId(2), NodeId(1), stolen.shared.digest()),
+        ClientHello(PROTOCOL_VERSION, "virtual", "bank", 1, "evelyn:guess"),
+    )
+    for context, hello in product((None, guest, forger), hellos):
+        plain = socket.create_connection(("10.79.79.1", 7101), timeout=30)
+        outcome = pytest.raises((ssl.SSLError, ConnectionError)) if context is forger else nullcontext()
+        with context.wrap_socket(plain) if context else plain as line, outcome:
+            line.sendall(frame(msgspec.msgpack.encode(hello)))
+            told = msgspec.msgpack.decode(line.recv(4096)[4:], type=Rejected)
+            assert told.reason == ("certificate" if context else "security")
+    for page, order in ("status", None), ("admin/backup", b"{}"), ("admin/handover", b"{}"), ("admin/fault", b"{}"):
+        request = urllib.request.Request(f"https://10.79.79.1:7201/{page}", order, {"Content-Type": "application/json"})
+        with pytest.raises(urllib.error.HTTPError, match="403") as refused:
+            urllib.request.urlopen(request, timeout=30, context=guest)
+        refused.value.close()
+    assert "balance 100" in inside(f"bankclient balance {account}")
+    assert processes(run) == before
 
 
 def test_a_data_disk_that_is_mounted_late_keeps_no_node_down(run: Run) -> None:
