@@ -147,6 +147,9 @@ WRONG_CLOCK_MS: Final = 5000
 """A clock that is so far from another one does not say which certificates are taken back. A nearer one does, because
 other nodes are heard a little late, and a certificate may be only a moment old."""
 
+CALLER_BEHIND_MS: Final = 60_000
+"""Whoever takes certificates back may have a date so far behind that of the nodes: his order may have waited."""
+
 USERS_MAX: Final = 10_000
 """Rows of the table of users, which holds those that were removed, too. Further ones are refused."""
 

@@ -20,7 +20,15 @@ from paxos_twisted.core.replicated import Picture
 from paxos_twisted.core.users import Outcome
 from paxos_twisted.formats import NEWEST, USERS
 from paxos_twisted.identity import USERS as USER_NAMES
-from paxos_twisted.limits import DATES_MAX, NODE_ID_MAX, NODES_MAX, RIGHT_CHARACTERS_MAX, RIGHTS_MAX, WRONG_CLOCK_MS
+from paxos_twisted.limits import (
+    CALLER_BEHIND_MS,
+    DATES_MAX,
+    NODE_ID_MAX,
+    NODES_MAX,
+    RIGHT_CHARACTERS_MAX,
+    RIGHTS_MAX,
+    WRONG_CLOCK_MS,
+)
 from paxos_twisted.net.faults import FaultLayer, format_rule, read_request
 from paxos_twisted.net.reactor import Clock
 from paxos_twisted.node.assemble import Parts
@@ -298,6 +306,8 @@ class _Wish(msgspec.Struct, forbid_unknown_fields=True):
     ends_ms: Annotated[int, Meta(ge=0, lt=1 << 53)] = 0
     bytes_max: Annotated[int, Meta(ge=0, lt=1 << 53)] = 0
     issued_ms: Annotated[tuple[Annotated[int, Meta(ge=0, lt=1 << 53)], ...], Meta(max_length=DATES_MAX)] = ()
+    caller_ms: Annotated[int, Meta(ge=0)] = 0
+    """The date at whoever orders it; 0: not told."""
 
 
 def _change_of(order: dict[str, Any], date: AgreedTime, members: Sequence[NodeId]) -> UserChange:
@@ -315,7 +325,14 @@ def _change_of(order: dict[str, Any], date: AgreedTime, members: Sequence[NodeId
     now_ms = time.time_ns() // 1_000_000
     if abs(now_ms - date()) > WRONG_CLOCK_MS:
         now_ms = date()
-    return UserChange(secrets.token_hex(8), now_ms, **msgspec.structs.asdict(wish))
+    fields = msgspec.structs.asdict(wish)
+    # Certificates are dated by the caller's clock. A date far ahead of it would take back all that he makes later.
+    if 0 < (caller_ms := fields.pop("caller_ms")) < now_ms - CALLER_BEHIND_MS:
+        if wish.kind == "log-out":
+            ahead_s = (now_ms - caller_ms) // 1000
+            raise ValueError(f"the clocks of the nodes are {ahead_s} s ahead of yours; correct the wrong ones first")
+        now_ms = caller_ms
+    return UserChange(secrets.token_hex(8), now_ms, **fields)
 
 
 class _Moment:

@@ -43,6 +43,10 @@ def test_certificates_are_taken_back_at_a_date_that_most_nodes_believe(
     orders.users(order)
     _, change, _ = inputs.call.call_args.args
     assert change.time_ms == expected_ms
+    with pytest.raises(ValueError, match=r"are 8640\d s ahead of yours"):  # most nodes may be wrong alike
+        orders.users(order | {"caller_ms": NOW_MS - DAY_MS})
+    orders.users({"kind": "remove", "name": "ann", "caller_ms": NOW_MS - DAY_MS})
+    assert inputs.call.call_args.args[1].time_ms == NOW_MS - DAY_MS
 
 
 class Reel(msgspec.Struct):
