@@ -19,7 +19,7 @@ async function ask(seq, operation) { // `seq` lets a repeated request take effec
         if (message[0] === 101) say([1, client, (birth ??= message[4]), seq, seq, operation]); // ClientWelcome: Command
         else if (message[0] === 2) return message[3]; // Answer
         else if (message[0] === 104 && message[1] !== "full") return Promise.reject(Error(message[2])); // Rejected, for good
-        else if (message[0] !== 14) break; // AnswerBundle: be patient. All others: this node does not lead
+        else if (![14, 16].includes(message[0])) break; // AnswerBundle, Members: be patient. All others: this node does not lead
       }
     } catch { /* nobody is there */ } finally { node.destroy(); }
   }

@@ -22,7 +22,7 @@ def ask(seq, operation):
                     return message[3]
                 elif message[0] == 104 and message[1] != "full":  # Rejected, for good
                     raise SystemExit(message[2])
-                elif message[0] != 14:  # AnswerBundle: be patient. All others: this node does not lead
+                elif message[0] not in (14, 16):  # AnswerBundle, Members: be patient. Others: it does not lead
                     break
         time.sleep(0.01)
     raise TimeoutError("nobody answers")

@@ -12,6 +12,7 @@ from paxos_twisted.wire.client import (
     AnswerBundle,
     Answers,
     Events,
+    Members,
     NoLeader,
     ProtocolError,
     Redirect,
@@ -29,9 +30,8 @@ class Codec:
         """`application` is a name from `paxos_twisted.apps.registry.APPLICATIONS`."""
         known = APPLICATIONS[application].state_machine()
         result_type: Any = known.result_type
-        reply_type: Any = (
-            Answer[result_type] | AnswerBundle[result_type] | Refused | Redirect | NoLeader | Unknown | ProtocolError
-        )
+        reply_type: Any = Answer[result_type] | AnswerBundle[result_type] | Refused | Redirect | NoLeader | Unknown
+        reply_type |= Members | ProtocolError
         if known.series_type is not None:
             reply_type |= Answers[known.series_type.told_type]  # type: ignore[name-defined]
         if known.event_type is not None:

@@ -24,6 +24,7 @@ from paxos_twisted.wire.client import (
     Bundle,
     Events,
     Follow,
+    Members,
     NoLeader,
     ProtocolError,
     Read,
@@ -107,6 +108,10 @@ class Owner(Interface):
 
     def on_events(self, connection: "NodeConnection", events: Events[Any]) -> None:
         """Events of a topic that is followed."""
+        ...
+
+    def on_members(self, members: Members) -> None:
+        """A node tells where the cluster is now."""
         ...
 
     def on_writable(self, connection: "NodeConnection") -> None:
@@ -364,6 +369,8 @@ class NodeConnection(Protocol):
     def _on_reply(self, reply: Any) -> None:
         if type(reply) is Events:
             self._owner.on_events(self, reply)
+        elif type(reply) is Members:
+            self._owner.on_members(reply)
         elif type(reply) is ProtocolError:
             self._end(ERROR, f"{self.address} did not understand us: {reply.text}")
         elif not self._has_opened and type(reply) in (Redirect, NoLeader) and reply.seq == 0:

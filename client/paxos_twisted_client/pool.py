@@ -13,6 +13,7 @@ when a connection is lost: a process that died refuses us at once, and a redirec
 
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from random import Random
 from time import monotonic_ns
 from typing import Any, Final, NamedTuple
@@ -22,11 +23,10 @@ from twisted.internet.defer import Deferred, DeferredList
 from paxos_twisted.address import Address, parse_address
 from paxos_twisted.foreign import visible
 from paxos_twisted.identity import Identity
-from paxos_twisted.limits import NODES_MAX
 from paxos_twisted.net.reactor import Clock, DelayedCall, Endpoint
 from paxos_twisted.net.transport import TcpEndpoint
 from paxos_twisted.types import ClientId
-from paxos_twisted.wire.client import Events, NoLeader, Redirect, Refused, Unknown
+from paxos_twisted.wire.client import Events, Members, NoLeader, Redirect, Refused, Unknown
 from paxos_twisted.wire.handshake import PROTOCOL_VERSION, ClientHello
 from paxos_twisted_client.codec import Codec
 from paxos_twisted_client.connection import CAUSES, NO_LEADER, NS, REDIRECT, TIMEOUTS, NodeConnection
@@ -101,7 +101,7 @@ class Pool:
         self.trouble = ""  # what went wrong last, for people; "" while all is well
         self._reactor = reactor
         self._addresses = tuple(dict.fromkeys(addresses))
-        self._given = len(self._addresses)  # behind these stand the last leaders that we were sent to
+        self._given = self._addresses  # before them stand those that we have learned
         self._cluster = cluster
         self._token = "" if identity is None else identity.token
         self._rng = rng or Random()
@@ -245,9 +245,9 @@ class Pool:
             return
         self.is_settled = True
         self._hint = connection.address
-        if connection.address not in self._addresses:  # a new member: one day all that we were given may be gone
-            learned = (*self._addresses[self._given :], connection.address)
-            self._addresses = self._addresses[: self._given] + learned[-NODES_MAX:]
+        if connection.address not in self._addresses:  # one day all that we were given may be gone
+            self._learn([connection.address])
+            self._last = 0
         self._pause_s = self.patience.pause_min_s
         self.trouble = ""
         self._asked.clear()
@@ -308,6 +308,11 @@ class Pool:
         if feed is not None and feed.connection is connection:
             feed.take(events)
 
+    def on_members(self, members: Members) -> None:
+        """A node tells where the cluster is now."""
+        with suppress(ValueError):
+            self._learn([parse_address(address) for address in members.addresses])
+
     def on_writable(self, connection: NodeConnection) -> None:
         """Send what was kept back."""
         if connection is self.current:
@@ -346,6 +351,11 @@ class Pool:
             self._ask_next()
 
     # Inside.
+
+    def _learn(self, addresses: Sequence[Address]) -> None:
+        """Ask these before all others. What was learned before stays for a while: a node may be behind."""
+        learned = tuple(dict.fromkeys((*addresses, *self._addresses)))[:HOPS_MAX]
+        self._addresses, self._last = tuple(dict.fromkeys((*learned, *self._given))), -1
 
     def _on_word(self, connection: NodeConnection, word: Redirect | NoLeader | Unknown) -> None:
         """A node does not lead: leave it, keep the connection, for later or for replies that are under way."""

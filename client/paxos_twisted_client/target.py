@@ -66,6 +66,9 @@ class Probe:
     def on_reply(self, connection: NodeConnection, reply: Any) -> None:
         """A word about the leader that comes late."""
 
+    def on_members(self, members: Any) -> None:
+        """Only this node is asked."""
+
     def on_events(self, connection: NodeConnection, events: Any) -> None:
         """Nothing is followed."""
 

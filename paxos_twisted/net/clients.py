@@ -11,7 +11,7 @@ import msgspec
 from twisted.logger import Logger
 
 from paxos_twisted.core.application import Application
-from paxos_twisted.core.command import Command, Series, request_type
+from paxos_twisted.core.command import Command, Seat, Series, request_type
 from paxos_twisted.core.events import failure_text
 from paxos_twisted.core.sessions import Refusal
 from paxos_twisted.core.users import Users, user_of
@@ -38,6 +38,7 @@ from paxos_twisted.wire.client import (
     Answers,
     Bundle,
     Follow,
+    Members,
     NoLeader,
     Read,
     Reads,
@@ -213,6 +214,7 @@ class ClientPort:
         self.log_in = LogIn(self.users, connections.clock)
         connections.room.holds = self._holds
         self._addresses = addresses
+        self._members = Members(())
         self._applied = applied
         self.arrivals = Arrivals(self, limits)
         self.take_in = self.arrivals.take_in
@@ -252,6 +254,8 @@ class ClientPort:
             self.takes_reads,
         )
         connection.send(self.encode(UserWelcome(*about, user) if user else ClientWelcome(*about)))
+        if self._members.addresses:
+            connection.send(self.encode(self._members))
         leader = self.requests.leader
         client = ClientId(hello.client)
         if leader == NO_NODE:
@@ -265,6 +269,14 @@ class ClientPort:
         stream = ClientStream(self, connection, hello, user)
         self.streams[stream] = None
         return stream
+
+    def tell_members(self, seats: Sequence[Seat]) -> None:
+        """Let all clients know where the cluster is now, also those that come later."""
+        members = Members(tuple(seat.address for seat in seats))
+        if members != self._members:
+            self._members = members
+            for stream in self.streams:
+                stream.connection.send(self.encode(members))
 
     def _look_at_users(self) -> None:
         """Rights have changed: whoever would not be let in any more has to go now, or may not follow what he does."""

@@ -134,6 +134,7 @@ def assemble(
         takes_reads=not shared.reads_take_slots,
         users=state.users,
     )
+    clients.tell_members(standing.seats)
     state.is_awaited = clients.is_here
     _apply_test_settings(extras, engine, links, recovered)
     own = engine_group(engine, metrics.labels)

@@ -161,6 +161,7 @@ class Epochs(Service):
                 self._ended = _completed(parts.driver.tail, rest)
             self._go(epoch, lambda: state)
         else:
+            parts.clients.tell_members(epoch.seats)
             self._node.inputs.call(parts.driver.participation.leave, gone(self._node.node, epoch.number, epoch.seats))
 
 

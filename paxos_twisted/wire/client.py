@@ -11,7 +11,7 @@ from msgspec import Meta
 
 from paxos_twisted.core.command import Command, Run, Series, array_of
 from paxos_twisted.core.sessions import Refusal
-from paxos_twisted.limits import BUNDLE_MAX, FEED_TOPIC_CHARACTERS_MAX, LIMITS
+from paxos_twisted.limits import BUNDLE_MAX, FEED_TOPIC_CHARACTERS_MAX, LIMITS, NODES_MAX
 from paxos_twisted.types import ClientId, NodeId
 
 Op = TypeVar("Op")
@@ -165,6 +165,13 @@ class AnswerBundle(msgspec.Struct, Generic[Result], array_like=True, tag=14, fro
     asked here is being worked on, there is no need to ask again."""
 
     answers: tuple[Answer[Result], ...]
+
+
+class Members(msgspec.Struct, array_like=True, tag=16, frozen=True, gc=False):
+    """Where the cluster is, once its members have changed: said behind the welcome, and at each change."""
+
+    addresses: Annotated[tuple[str, ...], Meta(max_length=NODES_MAX)]
+    """host:port of each member."""
 
 
 _BUNDLE = b"\x92\x0d"

@@ -10,7 +10,7 @@ from paxos_twisted_client.limits import HOPS_MAX, SPARE_S
 
 from paxos_twisted.apps.bank.state_machine import BankResult
 from paxos_twisted.types import ClientId
-from paxos_twisted.wire.client import Answer, AnswerBundle, NoLeader
+from paxos_twisted.wire.client import Answer, AnswerBundle, Members, NoLeader
 
 
 def test_nodes_that_redirect_in_circles_are_asked_with_growing_pauses(stage: Stage) -> None:
@@ -66,6 +66,16 @@ def test_a_new_member_that_has_led_is_asked_when_all_old_ones_are_gone(stage: St
     stage.submit(session, OP)
     never_reached_but(stage, new)
     assert new.is_dialled
+
+
+def test_a_removed_node_tells_where_the_members_are(stage: Stage) -> None:
+    stage.nodes += [dead := Node(stage, 3), new := Node(stage, 4)]
+    request = stage.submit(stage.pool.session(), OP)
+    members = Members((str(dead.address), str(new.address)))
+    stage.nodes[0].welcome(members, NoLeader(ClientId(0), 0, 10, "it is no member"))
+    dead.refuse()
+    new.welcome().answer(*new.hears_requests())
+    assert request.result is not None
 
 
 def test_a_redirect_to_no_address_is_like_no_leader(stage: Stage) -> None:

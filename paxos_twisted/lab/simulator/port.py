@@ -84,6 +84,7 @@ class WatchedPort(ClientPort):
         )
         self.turn.before = self.turn.after = self.take_in
         self._listener = Listener(self.connections, cast(Any, None), self)  # peers come another way
+        self.tell_members(node.seats)
         self._node = node
         self._on_reply = partial(node.invariants.on_reply, node.node)
 
