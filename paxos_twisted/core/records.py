@@ -93,6 +93,17 @@ class Truncated(msgspec.Struct, array_like=True, tag=8, frozen=True, gc=False):
     slot: Slot
 
 
+class Bridge(msgspec.Struct, array_like=True, tag=9, frozen=True, gc=False):
+    """The log ends here, and that of the next epoch begins. All records before it go. The snapshot stays, and these
+    commands lead from it to the seal: so nobody waits until the whole state is written. [rule 34]"""
+
+    snapshot: Slot
+    runs: tuple[tuple[Slot, int, bytes], ...]
+    """First slot, count and commands of each."""
+    standing: Standing
+    """In the next epoch."""
+
+
 class Held(msgspec.Struct, array_like=True, tag=20, frozen=True, gc=False):
     """Primary-backup: this node holds `values` from slot `slot` on, as the primary of `epoch` gave them."""
 
@@ -235,7 +246,7 @@ class Vowed(msgspec.Struct, array_like=True, tag=11, frozen=True, gc=False):
 LogRecord = Promised | Voted | Chosen | Reached | Held | Entered | ViewLog | ViewKept | Cell | Decisions | Vowed
 """These get a number each, and stay in order."""
 
-Record = LogRecord | SnapshotPiece | SnapshotTaken | Truncated | Standing
+Record = LogRecord | SnapshotPiece | SnapshotTaken | Truncated | Standing | Bridge
 
 
 def size_of_values(record: Record) -> int:

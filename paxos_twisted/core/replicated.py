@@ -10,7 +10,7 @@ import msgspec
 from msgspec import Meta
 
 from paxos_twisted.core.application import Application
-from paxos_twisted.core.command import CLIENT_ID_MAX, Barrier, Command, Seal, Series, UserChange, request_type
+from paxos_twisted.core.command import CLIENT_ID_MAX, Barrier, Command, Seal, Series, UserChange, array_of, request_type
 from paxos_twisted.core.events import ApplicationFailed, failure_text
 from paxos_twisted.core.owners import Owners
 from paxos_twisted.core.sessions import FAILED, FORBIDDEN, GENERATIONS_KEPT, KEPT, Refusal, Sessions
@@ -384,8 +384,14 @@ class ReplicatedState:
     def pass_seal(self, seal: Seal) -> None:
         """Make of the state after `seal` what the next epoch begins with."""
         self.application.format = seal.format
+        self.engine_part = b""
         if not self.is_ordered:
+            self.from_snapshot += seal.position - self.applied
             self.applied = seal.position
+
+    def begin(self, epoch: int) -> None:
+        """Apply commands again: those of this epoch."""
+        self.epoch, self.seal = epoch, None
 
     @property
     def birth(self) -> int:
@@ -595,6 +601,16 @@ def pieces_of(state: ReplicatedState) -> Iterator[bytes]:
     picture = state.photograph()
     while (piece := picture.next_piece()) is not None:
         yield piece
+
+
+def replay(state: ReplicatedState, slot: Slot, count: int, body: bytes, last: Slot | None = None) -> None:
+    """Apply what the state lacks of a run that was applied before, or elsewhere: up to a seal, or to slot `last`."""
+    first = Slot(state.applied + 1)
+    if state.seal is None and slot + count > first:
+        assert slot <= first, f"slot {first} is missing"
+        stop = None if last is None else last + 1 - slot
+        state.apply(first, state.decoder.decode(array_of(body, count))[first - slot : stop])
+        state.failures.clear()
 
 
 def _be_sure(error: Exception) -> None:

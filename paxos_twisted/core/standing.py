@@ -8,7 +8,7 @@ import msgspec
 from msgspec import Meta
 
 from paxos_twisted.core.command import Seat
-from paxos_twisted.types import NodeId
+from paxos_twisted.types import NO_SLOT, NodeId, Slot
 
 LIVES_KEPT = 64
 """Of so many of its starts a node can show that it remembers them."""
@@ -54,6 +54,8 @@ class Standing(msgspec.Struct, array_like=True, frozen=True, kw_only=True, tag=1
     rescue: Word = ""
     """Date and a random word of the last rescue (`paxosctl rescue`); empty: there was none. Nodes that say something
     else here belong to another cluster, whatever its name."""
+    begins: Slot = NO_SLOT
+    """The epoch begins behind this slot. From an older snapshot a `paxos_twisted.core.records.Bridge` leads there."""
 
 
 def standing_in(epoch: int, seats: tuple[Seat, ...], node: NodeId, old: Standing, place: str) -> Standing:

@@ -15,9 +15,9 @@ import click
 from msgspec.structs import replace
 
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted.core.command import array_of
+from paxos_twisted.core.engine import DecidedRun
 from paxos_twisted.core.registry import ENGINES
-from paxos_twisted.core.replicated import ReplicatedState, SnapshotError, digest_of, pieces_of
+from paxos_twisted.core.replicated import ReplicatedState, SnapshotError, digest_of, pieces_of, replay
 from paxos_twisted.ctl.command_line import fail
 from paxos_twisted.storage.archive import BACKUP, Read, logs_in, passages
 from paxos_twisted.storage.backup import Backup, BackupError, Head
@@ -99,13 +99,13 @@ def read_archive(folder: Path, until: Point | None) -> Found:
     if not begun:
         fail(f"{folder} begins later: {date(logs[0][1].date_ms)}, after slot {logs[0][1].passage.slot}")
     path = begun[-1]
-    replay = Replay(read_backup(path.with_suffix(BACKUP)))
-    if not replay.go_on(path, until):
+    again = Replay(read_backup(path.with_suffix(BACKUP)))
+    if not again.go_on(path, until):
         fail(
-            f"{folder} has nothing between {date(replay.date_ms)}, after slot {replay.state.applied}, and the next "
+            f"{folder} has nothing between {date(again.date_ms)}, after slot {again.state.applied}, and the next "
             "backup; it can restore what is before or after that"
         )
-    return replay.found()
+    return again.found()
 
 
 def _is_before(first: Read, until: Point) -> bool:
@@ -118,10 +118,7 @@ class Replay:
     def __init__(self, backup: Found) -> None:
         self.date_ms = backup.head.date_ms
         """Until then it is known that there was nothing more."""
-        self._begin(backup)
-
-    def _begin(self, found: Found) -> None:
-        self._head = head = found.head
+        self._head = head = backup.head
         application = APPLICATIONS[head.application].state_machine()
         application.format = head.format
         self.state = ReplicatedState(
@@ -130,7 +127,7 @@ class Replay:
         self.state.epoch = head.epoch
         self.state.is_awaited = lambda client: False  # nobody: reads are not executed
         try:
-            self.state.install(found.slot, found.pieces, found.digest)
+            self.state.install(backup.slot, backup.pieces, backup.digest)
         except SnapshotError as error:
             fail(str(error))
 
@@ -141,9 +138,7 @@ class Replay:
                 date_ms = read.date_of(decided_ms)
                 if until is not None and (date_ms > until.date_ms if until.slot is None else self._has(until)):
                     return True
-                if run.slot + run.count > self.state.applied + 1:
-                    is_last = until is not None and self.state.epoch >= until.epoch
-                    self._apply(run.slot, array_of(run.body, run.count), until.slot if until and is_last else None)
+                self._apply(run, until.slot if until is not None and self.state.epoch >= until.epoch else None)
                 self.date_ms = date_ms
             if read.passage.is_all:
                 self.date_ms = read.date_ms
@@ -154,16 +149,13 @@ class Replay:
     def _has(self, until: Point) -> bool:
         return until.slot is not None and self.state.applied >= until.slot and self.state.epoch >= until.epoch
 
-    def _apply(self, slot: Slot, commands: bytes, last: Slot | None) -> None:
+    def _apply(self, run: DecidedRun, last: Slot | None) -> None:
         state = self.state
-        first = Slot(state.applied + 1)
-        stop = None if last is None else last + 1 - slot
-        state.apply(first, state.decoder.decode(commands)[first - slot : stop])
-        state.failures.clear()
+        replay(state, run.slot, run.count, run.body, last)
         if state.seal is not None:  # as each node goes on when the members have changed
             state.pass_seal(state.seal)
-            head = replace(self._head, epoch=state.epoch + 1, format=state.application.format)
-            self._begin(self.found()._replace(head=head))
+            state.begin(state.epoch + 1)
+            self._head = replace(self._head, epoch=state.epoch, format=state.application.format)
 
     def found(self) -> Found:
         """The state as it is now."""
@@ -191,21 +183,21 @@ def check_archive(folder: Path) -> Iterator[Stretch]:
         fail(f"{folder} is no archive: `paxosctl archive` makes one")
     backup = read_backup(logs[0].with_suffix(BACKUP))
     for path, following in zip(logs, [*logs[1:], None], strict=True):
-        replay, until, digest = Replay(backup), None, ""
+        again, until, digest = Replay(backup), None, ""
         first, begin = backup.slot, next(passages(path), None)
         if following is not None:
             names = {backup.head.log, *(read.passage.end[0] for read in passages(path))}
             backup = read_backup(following.with_suffix(BACKUP))
             if backup.head.log in names:
                 until, digest = Point(backup.slot, epoch=backup.head.epoch), backup.digest
-        is_there = replay.go_on(path, until)
-        if is_there and until is not None and replay.found().digest != digest:
+        is_there = again.go_on(path, until)
+        if is_there and until is not None and again.found().digest != digest:
             fail(f"the commands in {path} do not lead to the next backup")
         yield Stretch(
             path.with_suffix(BACKUP),
             first,
-            replay.state.applied,
-            replay.date_ms if begin is None else begin.date_ms,
-            replay.date_ms,
+            again.state.applied,
+            again.date_ms if begin is None else begin.date_ms,
+            again.date_ms,
             is_followed=following is None or (until is not None and is_there),
         )

@@ -147,16 +147,14 @@ def _stored_ms(connection: sqlite3.Connection, seal: Seal) -> int:
 
 def _settled(config: Config, one: NodeId, recovered: Recovered, format_no: int) -> tuple[ReplicatedState, int]:
     """Let the engine take everything in the log as decided, and apply what it gives out."""
-    shared, standing = config.shared, recovered.standing
+    shared = config.shared
     kind = ENGINES[shared.engine]
     application = APPLICATIONS[shared.application].state_machine()
     application.format = format_no
     state = ReplicatedState(application, shared.session_expiry, is_ordered=kind.is_ordered, state_mib=shared.state_mib)
-    state.epoch = standing.epoch
-    if recovered.snapshot is not None:
-        state.install(recovered.snapshot.slot, recovered.pieces, recovered.snapshot.digest)
+    recovered.fill(state)
     records = [*recovered.records, kind.as_decided(recovered.records)]
-    members, snapshot = config.members, recovered.last.snapshot
+    members, snapshot = config.members, recovered.floor
     try:
         engine = kind.make(
             one, members, shared.settings, Random(0), records, recovered.lost, snapshot, state.applied,

@@ -3,12 +3,12 @@
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 
-from paxos_twisted.core.records import Record, SnapshotPiece, SnapshotTaken, Truncated, size_of_values
+from paxos_twisted.core.records import Bridge, Record, SnapshotPiece, SnapshotTaken, Truncated, size_of_values
 from paxos_twisted.core.standing import Standing
 from paxos_twisted.limits import LIMITS, Limits
 from paxos_twisted.replica.world import Disk
 
-_UNNUMBERED = frozenset({SnapshotPiece, SnapshotTaken, Truncated, Standing})
+_UNNUMBERED = frozenset({SnapshotPiece, SnapshotTaken, Truncated, Standing, Bridge})
 """All records but these have a number."""
 
 

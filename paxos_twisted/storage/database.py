@@ -187,6 +187,7 @@ def read_all(connection: sqlite3.Connection, seal: Seal) -> Stored:
         taken=taken,
         pieces=_pieces(connection, taken, seal),
         standing=_meta(connection, "standing"),
+        bridge=_meta(connection, "bridge"),
         is_atomic=True,
     )
 

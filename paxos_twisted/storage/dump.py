@@ -99,6 +99,8 @@ def _judge(copy: Path, connection: sqlite3.Connection, seal: Seal) -> int:
     if snapshot is not None:
         size = sum(map(len, recovered.pieces))
         print(f"snapshot   of slot {snapshot.slot}, {snapshot.pieces} pieces, {size} bytes, digest {snapshot.digest}")
+    if recovered.bridge is not None:
+        print(f"bridge     to slot {standing.begins}, behind which epoch {standing.epoch} begins")
     for finding in recovered.findings:
         print(f"finding    {finding}")
     if not recovered.findings:

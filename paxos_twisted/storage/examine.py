@@ -56,7 +56,10 @@ def examine(path: Path, connection: sqlite3.Connection, cluster: str, node: Node
         _check_owner(path, about, cluster, node)
         seal = Seal(*about[1:], about.format)
         recovered = recover(database.read_all(connection, seal), seal)
-        return Examined(seal, recovered, database.read_terms(connection, seal))
+        terms = database.read_terms(connection, seal)
+        if terms is not None and recovered.standing.seats:
+            terms.pop("nodes", None)  # a seal has named them, not the configuration
+        return Examined(seal, recovered, terms)
     except sqlite3.Error as error:
         raise database.judged(error, DATABASE) from error
 

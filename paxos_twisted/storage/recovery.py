@@ -17,8 +17,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from paxos_twisted.core.records import Header, LogRecord, SnapshotTaken, is_about_views
-from paxos_twisted.core.replicated import SnapshotError, digest_of
+from paxos_twisted.core.records import Bridge, Header, LogRecord, SnapshotTaken, is_about_views
+from paxos_twisted.core.replicated import ReplicatedState, SnapshotError, digest_of, replay
 from paxos_twisted.core.standing import Standing
 from paxos_twisted.limits import LIMITS, Limits
 from paxos_twisted.storage.errors import RotError, StorageCorrupt
@@ -49,6 +49,7 @@ class Stored(NamedTuple):
     """Rows and `last` were written in one transaction, so no row can be torn."""
     standing: bytes | None = None
     """None: nothing was noted yet."""
+    bridge: bytes | None = None
 
 
 class Recovered(msgspec.Struct, frozen=True, kw_only=True):
@@ -78,6 +79,52 @@ class Recovered(msgspec.Struct, frozen=True, kw_only=True):
     """For the storage itself: what a later truncation may delete."""
     last: Last
     """For the storage itself."""
+    bridge: Bridge | None = None
+    """`snapshot` is one of the epoch before, and this leads from there to the beginning of the log."""
+
+    @property
+    def floor(self) -> Slot:
+        """The log may lack the slots up to this one."""
+        return max(self.last.snapshot, self.standing.begins)
+
+    @property
+    def newest(self) -> SnapshotTaken | None:
+        """The snapshot, if it is one of this epoch."""
+        return self.snapshot if self.bridge is None else None
+
+    def fill(self, state: ReplicatedState) -> None:
+        """Let a state be the one behind which the records go on.
+
+        Raises:
+            SnapshotError: the snapshot does not decode, though its digest is right: it is of another version.
+        """
+        if self.snapshot is not None:
+            state.install(self.snapshot.slot, self.pieces, self.snapshot.digest)
+        if self.bridge is not None:
+            state.begin(self.standing.epoch - 1)
+            for run in self.bridge.runs:
+                replay(state, *run)
+            assert state.seal is not None
+            state.pass_seal(state.seal)
+            assert state.applied == self.standing.begins
+        state.begin(self.standing.epoch)
+
+
+def bridged(identity: str, last_seq: int, standing: Standing) -> Recovered:
+    """What a node knows that has just written a bridge, beside the state that it has."""
+    return Recovered(
+        identity=identity,
+        last_seq=last_seq,
+        records=[],
+        lost=[],
+        snapshot=None,
+        pieces=[],
+        snapshot_lost=None,
+        findings=[],
+        standing=standing,
+        prefix=Prefix(last_seq + 1),
+        last=Last(last_seq),
+    )
 
 
 def recover(stored: Stored, seal: Seal, limits: Limits = LIMITS) -> Recovered:
@@ -99,6 +146,13 @@ def recover(stored: Stored, seal: Seal, limits: Limits = LIMITS) -> Recovered:
     except RotError as error:
         raise StorageCorrupt([f"the row that says whether the node may take part {error}"]) from error
     snapshot, pieces, sentence = _read_snapshot(stored, last, seal)
+    bridge = None
+    if last.snapshot < standing.begins and not sentence:
+        try:
+            bridge = seal.unseal_bridge(stored.bridge or b"")
+        except RotError as error:
+            snapshot, pieces = None, []
+            sentence = f"what leads from the snapshot to this epoch {error}: a peer has to send a snapshot"
     log = _Log(last, seal, snapshot.slot if snapshot else NO_SLOT, limits)
     log.read(stored.rows, stored.is_atomic)
     if log.fatal:
@@ -110,11 +164,12 @@ def recover(stored: Stored, seal: Seal, limits: Limits = LIMITS) -> Recovered:
         lost=log.lost,
         snapshot=snapshot,
         pieces=pieces,
-        snapshot_lost=last.snapshot if sentence else None,
+        snapshot_lost=max(last.snapshot, standing.begins) if sentence else None,
         findings=[*log.findings, *([sentence] if sentence else [])],
         standing=standing,
         prefix=log.prefix,
         last=last,
+        bridge=bridge,
     )
 
 

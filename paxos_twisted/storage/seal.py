@@ -11,7 +11,7 @@ from zlib import crc32
 
 import msgspec
 
-from paxos_twisted.core.records import Header, LogRecord, SnapshotTaken
+from paxos_twisted.core.records import Bridge, Header, LogRecord, SnapshotTaken
 from paxos_twisted.core.standing import Standing
 from paxos_twisted.formats import NEWEST
 from paxos_twisted.storage.errors import RotError
@@ -58,7 +58,7 @@ class About(NamedTuple):
 class Seal:
     """Seals and opens the rows of one data directory."""
 
-    __slots__ = ("_last", "_piece", "_row", "_standing", "_taken", "_terms", "about")
+    __slots__ = ("_bridge", "_last", "_piece", "_row", "_standing", "_taken", "_terms", "about")
 
     def __init__(self, cluster: str, node: NodeId, identity: str, format_no: int = NEWEST) -> None:
         self.about = About(format_no, cluster, node, identity)
@@ -66,7 +66,7 @@ class Seal:
         self._row, self._last, self._taken, self._piece, self._terms = (
             crc32(kind, owner) for kind in (b"row", b"last", b"taken", b"piece", b"terms")
         )
-        self._standing = crc32(b"standing", owner)
+        self._standing, self._bridge = crc32(b"standing", owner), crc32(b"bridge", owner)
 
     def seal(self, seq: int, previous: Header, record: LogRecord) -> bytes:
         """Return the row of record number `seq`; `previous` is the header of record `seq` - 1."""
@@ -120,6 +120,18 @@ class Seal:
         """
         return _open(row, self._standing, _standing_decoder)
 
+    def seal_bridge(self, bridge: Bridge) -> bytes:
+        """Return the row that leads from the snapshot to the beginning of the epoch."""
+        return _close(bridge, self._bridge)
+
+    def unseal_bridge(self, row: bytes) -> Bridge:
+        """The opposite of `seal_bridge`.
+
+        Raises:
+            RotError: the row is not what was written.
+        """
+        return _open(row, self._bridge, _bridge_decoder)
+
     def seal_terms(self, terms: Mapping[str, str]) -> bytes:
         """Return the row that says which settings the log was written with, and cannot do without."""
         return _close(terms, self._terms)
@@ -155,6 +167,7 @@ _row_decoder = msgspec.msgpack.Decoder(tuple[int, Header, LogRecord])
 _last_decoder = msgspec.msgpack.Decoder(Last)
 _taken_decoder = msgspec.msgpack.Decoder(SnapshotTaken)
 _standing_decoder = msgspec.msgpack.Decoder(Standing)
+_bridge_decoder = msgspec.msgpack.Decoder(Bridge)
 _terms_decoder = msgspec.msgpack.Decoder(dict[str, str])
 _about_decoder = msgspec.msgpack.Decoder(About)
 

@@ -6,7 +6,7 @@ Numbering, sealing and truncation are decided here; SQLite only sees the result.
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple, get_args
 
-from paxos_twisted.core.records import LogRecord, Record, SnapshotPiece, SnapshotTaken, Truncated
+from paxos_twisted.core.records import Bridge, LogRecord, Record, SnapshotPiece, SnapshotTaken, Truncated
 from paxos_twisted.core.standing import Standing
 from paxos_twisted.storage.recovery import Recovered
 from paxos_twisted.storage.seal import Last, Seal
@@ -29,6 +29,7 @@ class Transaction:
     """The rows of one commit, sealed."""
 
     __slots__ = (
+        "bridge",
         "delete_pieces",
         "delete_rows",
         "last",
@@ -50,6 +51,8 @@ class Transaction:
         self.pieces: list[tuple[Slot, int, bytes, int]] = []
         self.taken: bytes | None = None
         self.standing: bytes | None = None
+        self.bridge: bytes | None = None
+        """Empty: it is needed no more."""
         self.delete_rows = 0
         """Delete the rows up to this number; 0: none."""
         self.delete_pieces: list[tuple[Slot, int]] = []
@@ -75,7 +78,8 @@ class Planner:
         self.snapshot = recovered.last.snapshot
         # A snapshot below this slot is not kept: it adds nothing to the durable one. In place of a lost one the same
         # slot will do, but none below: the log may have been truncated up to there.
-        self._lowest = self.snapshot + (recovered.snapshot_lost is None)
+        self._lowest = max(self.snapshot + (recovered.snapshot_lost is None), recovered.floor)
+        self._begins = recovered.standing.begins
         self._header = recovered.last.header
         self._prefix = recovered.prefix
         self._pieces: dict[Slot, set[int]] = {}  # of the durable snapshot and of those in the making
@@ -109,6 +113,8 @@ class Planner:
                     self._take(transaction, record)
                 elif type(record) is Standing:
                     transaction.standing = self.seal.seal_standing(record)
+                elif type(record) is Bridge:
+                    self._cross(transaction, record, seq)
                 else:
                     assert type(record) is Truncated
                     # A slot that no durable snapshot covers would be gone for ever.
@@ -143,9 +149,19 @@ class Planner:
         written = self._pieces.get(taken.slot, set())
         assert written >= set(range(taken.pieces)), f"snapshot {taken.slot}: not all {taken.pieces} pieces are written"
         transaction.taken = self.seal.seal_taken(taken)
+        if self.snapshot < self._begins:
+            transaction.bridge = b""
         self.snapshot = taken.slot
         self._lowest = taken.slot + 1
         self._delete([slot for slot in self._pieces if slot != taken.slot])
+
+    def _cross(self, transaction: Transaction, bridge: Bridge, seq: int) -> None:
+        self._lowest = self._begins = bridge.standing.begins
+        assert bridge.snapshot == self.snapshot < self._begins, f"no bridge from snapshot {self.snapshot}"
+        transaction.bridge = self.seal.seal_bridge(bridge)
+        transaction.standing = self.seal.seal_standing(bridge.standing)
+        transaction.delete_rows = seq
+        self._prefix.clear(seq)
 
     def _delete(self, slots: Iterable[Slot]) -> None:
         """Let the pieces of these snapshots go, a few with each commit."""

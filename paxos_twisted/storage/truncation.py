@@ -62,6 +62,11 @@ class Prefix:
                 break
             self._goal = max(self._goal, min(block.last, before - 1))
 
+    def clear(self, last: int) -> None:
+        """All rows go at once; `last` is the number of the last one."""
+        self.deleted = self._goal = last
+        self._blocks.clear()
+
     @property
     def is_done(self) -> bool:
         """Nothing that may go is left."""

@@ -1,11 +1,15 @@
 """A data directory goes from one epoch to the next all at once."""
 
+import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 import pytest
+from stores import PIECES as ROWS
+from stores import new_store, recovered_from, snapshot, taken, voted
 
 from paxos_twisted.core.command import Seat
-from paxos_twisted.core.records import Promised, SnapshotTaken
+from paxos_twisted.core.records import Bridge, Promised, SnapshotTaken
 from paxos_twisted.core.replicated import digest_of
 from paxos_twisted.core.standing import Standing
 from paxos_twisted.storage import database, directory
@@ -73,3 +77,37 @@ def test_a_crash_on_the_way_leaves_the_old_epoch(tmp_path: Path, monkeypatch: py
     assert store.join(60)
     enter_epoch(tmp_path / "data", "demo", TWO, identity, Standing(epoch=1), FIRST)
     assert standing_of(tmp_path / "data").epoch == 1
+
+
+BRIDGE = Bridge(Slot(9), ((Slot(10), 10, b"commands"),), Standing(is_member=True, epoch=1, begins=Slot(19)))
+
+
+def test_a_bridge_ends_the_log_and_keeps_the_snapshot(tmp_path: Path) -> None:
+    store = new_store(tmp_path)
+    store.write(voted(0), *snapshot(9), voted(10))
+    store.write(voted(20), BRIDGE)
+    store.write(*snapshot(15), Promised(3))  # below the beginning of the epoch: it is not kept
+    store.close()
+    found = recovered_from(tmp_path)
+    assert (found.records, found.findings, found.standing) == ([Promised(3)], [], BRIDGE.standing)
+    assert (found.snapshot, found.pieces, found.bridge) == (taken(9), list(ROWS), BRIDGE)
+    assert (found.floor, found.newest) == (19, None)
+
+
+def test_the_first_snapshot_of_the_epoch_replaces_the_bridge(tmp_path: Path) -> None:
+    store = new_store(tmp_path)
+    store.write(*snapshot(9), BRIDGE)
+    store.write(*snapshot(19))
+    store.close()
+    found = recovered_from(tmp_path)
+    assert (found.newest, found.bridge, found.findings) == (taken(19), None, [])
+
+
+def test_without_its_bridge_a_snapshot_of_the_epoch_before_is_not_used(tmp_path: Path) -> None:
+    store = new_store(tmp_path)
+    store.write(*snapshot(9), BRIDGE)
+    store.close()
+    with closing(sqlite3.connect(tmp_path / directory.DATABASE, isolation_level=None)) as connection:
+        connection.execute("DELETE FROM meta WHERE name = 'bridge'")
+    found = recovered_from(tmp_path)
+    assert (found.snapshot, found.bridge, found.snapshot_lost, found.floor) == (None, None, 19, 19)
