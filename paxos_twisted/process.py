@@ -32,16 +32,10 @@ def allow_files(wanted: int) -> int:
 
 
 def tune_garbage_collection() -> None:
-    """Collect rarely, and never look again at what is there now: what a log held stays for long."""
+    """Collect rarely, and never look again at what is there now: most of it stays for ever."""
     gc.collect()
     gc.freeze()
     gc.set_threshold(GC_THRESHOLD, 20, 50)
-
-
-def collect_everything() -> None:
-    """Look once more at what `tune_garbage_collection` has put aside. The process stands still meanwhile."""
-    gc.unfreeze()
-    tune_garbage_collection()
 
 
 def end_process(reactor: Any) -> None:

@@ -46,6 +46,7 @@ from paxos_twisted.wire.client import (
     Refused,
     Reply,
     Unfollow,
+    Unknown,
     refused,
     reply_to,
 )
@@ -190,7 +191,7 @@ class ClientPort:
         """Clients choose their ids, and can choose such that a dictionary searches through all of them for each. Nobody
         can who does not know this number."""
         self.is_draining = False
-        """The node stops: requests are no longer taken."""
+        """The node stops, or its log has ended: requests are no longer taken."""
         frame_type = request_type(application.op_type, application.series_type)
         frame_type |= Bundle[application.op_type]  # type: ignore[name-defined]
         self.encode = msgspec.msgpack.Encoder().encode
@@ -213,7 +214,7 @@ class ClientPort:
         self.users.on_change = self._look_at_users
         self.log_in = LogIn(self.users, connections.clock)
         connections.room.holds = self._holds
-        self._addresses = addresses
+        self.addresses = addresses
         self._members = Members(())
         self._applied = applied
         self.arrivals = Arrivals(self, limits)
@@ -263,7 +264,7 @@ class ClientPort:
             connection.send(self.encode(NoLeader(client, 0, RETRY_AFTER_MS, text)))
         elif leader != node:
             self.metrics.client_redirects["connect"] += 1
-            connection.send(self.encode(Redirect(client, 0, leader, self._addresses[leader])))
+            connection.send(self.encode(Redirect(client, 0, leader, self.addresses[leader])))
         if self.listener is not None:
             self.listener.on_came(client)
         stream = ClientStream(self, connection, hello, user)
@@ -467,6 +468,15 @@ class ClientPort:
                 delay.put(lambda: self._reply(client, reply))
                 return
         self._reply(client, reply)
+
+    def give_up(self, text: str) -> None:
+        """No open request will be answered: let all be repeated."""
+        if self.delay is not None:
+            self.delay.flush()
+        for key, caller in list(self.callers.items()):
+            client = ClientId(key ^ self.mask)
+            for seq in list(caller.open):
+                self._reply(client, Unknown(client, seq, text))
 
     def _reply(self, client: int, reply: Reply) -> None:
         caller = self.callers.get(client ^ self.mask)

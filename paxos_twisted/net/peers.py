@@ -53,6 +53,7 @@ class PeerLinks:
         self.local = local
         self.on_newer_epoch: Callable[[], None] = lambda: None
         self._epoch_heard = local.epoch
+        self._is_stopped = False
         self.kinds: tuple[type[Any], ...] = get_args(message_type) or (message_type,)
         """The message types."""
         self.links = {
@@ -96,6 +97,8 @@ class PeerLinks:
 
     def stop(self) -> None:
         """Stop dialling and sending; what has been written still goes out. Streams from peers end too."""
+        self._is_stopped = True
+        self.receive = lambda sender, message: None  # whoever took them may be in the next epoch soon
         self._held.clear()
         for link in self.links.values():
             link.stop()
@@ -154,6 +157,9 @@ class PeerLinks:
 
     def welcome(self, connection: FrameConnection, hello: PeerHello) -> "PeerStream | None":
         """Take a peer's stream, or reject it and return None."""
+        if self._is_stopped:
+            connection.abort()
+            return None
         node = hello.sender
         rejected = self.local.check_peer(hello, connection.who)
         if rejected is not None:

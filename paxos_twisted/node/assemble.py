@@ -38,7 +38,7 @@ from paxos_twisted.replica.proposer_time import ProposerTime
 from paxos_twisted.replica.world import Shell
 from paxos_twisted.storage.recovery import Recovered
 from paxos_twisted.storage.sqlite_store import SqliteStore
-from paxos_twisted.types import NO_SLOT, NodeId
+from paxos_twisted.types import NodeId
 
 
 class Parts(NamedTuple):
@@ -72,20 +72,23 @@ def assemble(
     events: Events,
     on_link: Callable[[NodeId, LinkState], None],
     extras: Extras = NO_EXTRAS,
+    before: Parts | None = None,
 ) -> Parts:
-    """Make and join the parts. Nothing is sent or dialled yet.
+    """Make and join the parts. Nothing is sent or dialled yet. `before`: those of the epoch before, of which state and
+    clients stay.
 
     Raises:
         SnapshotError: the snapshot does not decode, though its digest is right: it is of another version.
     """
     shared = config.shared
     kind = ENGINES[shared.engine]
-    state = ReplicatedState(application, shared.session_expiry, is_ordered=kind.is_ordered, state_mib=shared.state_mib)
-    state.epoch = recovered.standing.epoch
-    applied = NO_SLOT
-    if recovered.snapshot is not None:
-        applied = recovered.snapshot.slot
-        state.install(applied, recovered.pieces, recovered.snapshot.digest)
+    if before is None:
+        state = ReplicatedState(
+            application, shared.session_expiry, is_ordered=kind.is_ordered, state_mib=shared.state_mib
+        )
+    else:
+        state = before.driver.state
+    recovered.fill(state)
     engine: Engine = kind.make(
         node,
         config.members,
@@ -93,8 +96,8 @@ def assemble(
         random.Random(os.urandom(16)),
         recovered.records,
         recovered.lost,
-        recovered.last.snapshot,
-        applied,
+        recovered.floor,
+        state.applied,
         application=application,
         part=state.engine_part,
     )
@@ -122,21 +125,28 @@ def assemble(
         on_link=on_link,
         rng=random.Random(os.urandom(16)),
     )
-    clients = ClientPort(
-        local=local,
-        application=application,
-        addresses=config.addresses,
-        connections=connections,
-        requests=inputs,
-        applied=lambda: state.birth,
-        metrics=metrics,
-        delay=_answer_delay(extras, application, connections),
-        takes_reads=not shared.reads_take_slots,
-        users=state.users,
+    clients = (
+        before.clients
+        if before
+        else ClientPort(
+            local=local,
+            application=application,
+            addresses=config.addresses,
+            connections=connections,
+            requests=inputs,
+            applied=lambda: state.birth,
+            metrics=metrics,
+            delay=_answer_delay(extras, application, connections),
+            takes_reads=not shared.reads_take_slots,
+            users=state.users,
+        )
     )
+    clients.addresses, clients.is_draining = config.addresses, False
     clients.tell_members(standing.seats)
     state.is_awaited = clients.is_here
     _apply_test_settings(extras, engine, links, recovered)
+    metrics.set_peers(tuple(str(peer) for peer in links.links))
+    del metrics.collector.groups[1:], metrics.collector.before[1:]  # those of the epoch before
     own = engine_group(engine, metrics.labels)
     if own is not None:
         metrics.collector.groups.append(own)
@@ -154,7 +164,8 @@ def assemble(
         shell=shell,
         addresses=config.addresses,
         snapshot_every=shared.snapshot_every,
-        snapshot=recovered.snapshot,
+        snapshot=recovered.newest,
+        floor=recovered.floor,
         last_record=recovered.last_seq,
         identity=recovered.identity,
         place=store.place,

@@ -1,29 +1,35 @@
 """A change of members, as one node goes through it. [docs/engines.md, "How members change"]
 
-the seal is applied here ───┐
-                            ├──> stop ──> a new log, which begins with the state ──> start as a new node would
-others are an epoch ahead ──┘             (after the seal; or theirs, if they are ahead)
+the seal is applied here ────────────> a bridge, in one write ──────────┐
+  … in another format, or no bridge ─┐                                  ├──> another engine, with other links
+others are an epoch ahead ───────────┴> a new log, with the whole state ┘
+
+Clients stay connected meanwhile, and are told to ask again.
 """
 # mypy: disallow-untyped-calls=False
 
 import time
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+from collections.abc import Callable, Coroutine, Sequence
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 from twisted.application.service import Service
-from twisted.internet.defer import Deferred, maybeDeferred
-from twisted.internet.interfaces import IReactorTime
-from twisted.internet.task import LoopingCall
+from twisted.internet.defer import Deferred
 from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 
+from paxos_twisted.address import parse_address
 from paxos_twisted.core.command import Seal, Seat
 from paxos_twisted.core.records import SnapshotTaken
-from paxos_twisted.core.standing import gone, standing_in
-from paxos_twisted.observe.node_api import NodeApi, NodeError, NodeStatus, all_statuses, apis_of
+from paxos_twisted.core.standing import Standing, gone, standing_in
+from paxos_twisted.formats import problem_of
+from paxos_twisted.net.reactor import DelayedCall
+from paxos_twisted.node.assemble import Parts
+from paxos_twisted.node.learner import Learner, passage_behind
+from paxos_twisted.observe.node_api import LearnerStatus, NodeApi, NodeError, NodeStatus, all_statuses, apis_of
+from paxos_twisted.replica.bridge import cross
 from paxos_twisted.replica.tail import Ended, Place, Tail
-from paxos_twisted.storage.archive import Passage, PassageError, open_passage
+from paxos_twisted.storage.archive import Passage, PassageError
 from paxos_twisted.storage.backup import Backup, BackupError
 from paxos_twisted.storage.directory import FirstState, enter_epoch, first_state
 from paxos_twisted.types import NodeId
@@ -33,6 +39,9 @@ if TYPE_CHECKING:
 
 LOOK_S: Final = 1.0
 """A node that may not take part looks this often whether the members have changed."""
+
+SOON_S: Final = 0.2
+"""A learner asks this often what is new. And a member that hears of a newer epoch gives the seal so long to come."""
 
 PATIENCE_S: Final = 10.0
 """Until the others answer: they may have much to do."""
@@ -49,122 +58,6 @@ class Epoch(NamedTuple):
     """See `paxos_twisted.core.standing.Standing`."""
 
 
-class Epochs(Service):
-    """Takes a node from one epoch to the next.
-
-    Args:
-        node: as it is now.
-        again: makes its successor, from what its data directory says then.
-    """
-
-    name = "epochs"
-
-    def __init__(self, node: "NodeService", again: Callable[[], "NodeService"]) -> None:
-        self._node = node
-        self._again = again
-        self._is_busy = False
-        self._ended: tuple[Ended, ...] = ()
-        self._looking = LoopingCall(self.look)
-        self._looking.clock = cast(IReactorTime, node.reactor)
-
-    def startService(self) -> None:
-        """Begin to look around."""
-        super().startService()
-        self._looking.start(LOOK_S, now=False)
-
-    def stopService(self) -> None:
-        """End it."""
-        super().stopService()
-        if self._looking.running:
-            self._looking.stop()
-
-    def on_sealed(self, seal: Seal) -> None:
-        """The cluster goes on with other members, from the state as it is now. Nothing may change that any more."""
-        assert self._node.parts is not None
-        driver = self._node.parts.driver
-        self._node.inputs.is_stopped = True
-        last = driver.state.applied
-        driver.state.pass_seal(seal)
-        self._ended = driver.tail.end(last, driver.state.applied)
-        epoch = Epoch(seal.epoch + 1, seal.members, self._node.parts.driver.participation.standing.rescue)
-        # Clients still get the answers of this turn.
-        self._node.reactor.callLater(0, self._go, epoch, lambda: first_state(driver.state))
-
-    def _go(self, epoch: Epoch, state: Callable[[], FirstState]) -> None:
-        self._is_busy = True
-        Deferred.fromCoroutine(self._enter(epoch, state)).addErrback(
-            lambda failure: self._node.fail("the next epoch cannot begin here", failure)
-        )
-
-    async def _enter(self, epoch: Epoch, state: Callable[[], FirstState]) -> None:
-        node = self._node
-        assert node.parts is not None
-        driver, parent = node.parts.driver, node.parent
-        participation = driver.participation
-        old = msgspec.structs.replace(participation.standing, rescue=epoch.rescue)
-        standing = standing_in(epoch.number, epoch.seats, node.node, old, participation.place)
-        members = ", ".join(str(seat.node) for seat in epoch.seats)
-        log.info("epoch {epoch} begins, with the members {members}", epoch=epoch.number, members=members)
-        node.inputs.is_stopped = True
-        await maybeDeferred(node.stopService if parent is None else node.disownServiceParent)
-        await self._in_thread(
-            lambda: enter_epoch(
-                node.store.path,
-                node.config.shared.cluster,
-                node.node,
-                participation.identity,
-                standing,
-                state(),
-            )
-        )
-        successor = self._again()
-        successor.ended, successor.is_successor = self._ended, True
-        if parent is not None:
-            successor.setServiceParent(parent)
-        else:
-            successor.startService()
-
-    def _in_thread(self, function: Callable[[], Any]) -> "Deferred[Any]":
-        reactor: Any = self._node.reactor
-        return deferToThreadPool(reactor, reactor.getThreadPool(), function)
-
-    # Behind
-
-    def look(self, *, is_told: bool = False) -> None:
-        """See whether the members have changed without this node. `is_told`: a peer has just said so, and may have no
-        majority without it."""
-        parts = self._node.parts
-        if self._is_busy or parts is None or self._node.inputs.is_stopped:
-            return
-        participation = parts.driver.participation
-        if participation.takes_part and not (is_told or parts.links.is_in_other_epoch):
-            return
-        self._is_busy = True
-        own = Epoch(parts.driver.state.epoch, (), participation.standing.rescue)
-        identity, is_new = participation.identity, not participation.standing.founders
-        apis = apis_of(self._node.config, PATIENCE_S, self._node.identity)
-        others = {node: api for node, api in apis.items() if node != self._node.node}
-        place = parts.driver.tail.log, parts.driver.tail.last
-        newest = self._in_thread(lambda: _newest(others, own, identity, place, is_new=is_new))
-        newest.addCallback(self._found).addErrback(
-            lambda failure: log.failure("cannot see whether the members have changed", failure)
-        )
-
-    def _found(self, found: "Found | None") -> None:
-        self._is_busy = False
-        parts = self._node.parts
-        if found is None or parts is None or self._node.inputs.is_stopped:
-            return
-        epoch, state, rest = found
-        if state is not None:
-            if rest:
-                self._ended = _completed(parts.driver.tail, rest)
-            self._go(epoch, lambda: state)
-        else:
-            parts.clients.tell_members(epoch.seats)
-            self._node.inputs.call(parts.driver.participation.leave, gone(self._node.node, epoch.number, epoch.seats))
-
-
 class Found(NamedTuple):
     """What others know of a newer epoch."""
 
@@ -175,22 +68,182 @@ class Found(NamedTuple):
     """What this node has not seen of its own epoch, for archives; empty: nobody knows it any more."""
 
 
-def _newest(apis: dict[NodeId, NodeApi], own: Epoch, identity: str, place: Place, *, is_new: bool) -> Found | None:
+class Epochs(Service):
+    """Takes a node from one epoch to the next."""
+
+    name = "epochs"
+
+    def __init__(self, node: "NodeService") -> None:
+        self.ended: tuple[Ended, ...] = ()
+        """What archives may still want from before the members changed."""
+        self._node = node
+        self._learner = Learner(node.config.shared, self._apis_at)
+        self._is_told = False  # of a newer epoch, by a peer that may have no majority without this node
+        self._next: DelayedCall | None = None  # None while it looks
+
+    def startService(self) -> None:
+        """Begin to look around."""
+        super().startService()
+        self._look_in(SOON_S)
+
+    def stopService(self) -> None:
+        """End it."""
+        super().stopService()
+        self._learner.is_stopped = True
+        if self._next is not None and self._next.active():
+            self._next.cancel()
+
+    def learner_status(self) -> LearnerStatus | None:
+        """For /status."""
+        parts = self._node.parts
+        return self._learner.status if parts is not None and not parts.driver.participation.standing.founders else None
+
+    def on_sealed(self, seal: Seal) -> None:
+        """The cluster goes on with other members, from the state as it is now. Nothing may change that any more."""
+        if problem := problem_of(seal.format):
+            self._node.fail(f"the next epoch {problem}", None)
+            return
+        parts = self._pause()
+        # Clients still get the answers of this turn, and peers its messages.
+        self._node.reactor.callLater(0, lambda: self._run(self._pass(parts, seal)))
+
+    def _pause(self) -> Parts:
+        parts = self._node.parts
+        assert parts is not None
+        self._node.inputs.is_stopped = parts.clients.is_draining = True
+        return parts
+
+    def _run(self, steps: Coroutine[Any, Any, None]) -> None:
+        Deferred.fromCoroutine(steps).addErrback(
+            lambda failure: self._node.fail("the next epoch cannot begin here", failure)
+        )
+
+    async def _pass(self, parts: Parts, seal: Seal) -> None:
+        driver, state = parts.driver, parts.driver.state
+        last, is_same_format = state.applied, seal.format == state.application.format
+        state.pass_seal(seal)
+        self.ended = driver.tail.end(last, state.applied)
+        standing = self._leave(parts, Epoch(seal.epoch + 1, seal.members, driver.participation.standing.rescue))
+        if is_same_format and (written := cross(driver, standing)) is not None:
+            await self._node.go_on(written)
+        else:
+            await self._start_anew(parts, standing, lambda: first_state(state))
+
+    def _leave(self, parts: Parts, epoch: Epoch) -> Standing:
+        """End what belongs to the old epoch. Returns what this node is in the new one."""
+        node, participation = self._node.node, parts.driver.participation
+        members = ", ".join(str(seat.node) for seat in epoch.seats)
+        log.info("epoch {epoch} begins, with the members {members}", epoch=epoch.number, members=members)
+        parts.links.stop()
+        parts.hasher.stop()
+        parts.clients.tell_members(epoch.seats)
+        parts.clients.give_up(f"the members have changed at node {node}; repeat the request, with the same seq")
+        parts.driver.reads.give_up()
+        self._is_told = False
+        old = msgspec.structs.replace(participation.standing, rescue=epoch.rescue)
+        return standing_in(epoch.number, epoch.seats, node, old, participation.place)
+
+    async def _start_anew(self, parts: Parts, standing: Standing, state: Callable[[], FirstState]) -> None:
+        node, identity = self._node, parts.driver.participation.identity
+
+        def replace_log() -> None:
+            first = state()
+            enter_epoch(node.store.path, node.config.shared.cluster, node.node, identity, standing, first)
+            node.application.format = first.format
+
+        await node.start_anew(standing, lambda: self._in_thread(replace_log))
+
+    def _in_thread(self, function: Callable[[], Any]) -> "Deferred[Any]":
+        reactor: Any = self._node.reactor
+        return deferToThreadPool(reactor, reactor.getThreadPool(), function)
+
+    # Behind
+
+    def on_newer(self) -> None:
+        """A peer is in a newer epoch."""
+        self._is_told = True
+        if self._next is not None and self._next.active():
+            self._next.cancel()
+            self._look_in(SOON_S if self._node.inputs.driver.participation.takes_part else 0)
+
+    def _look_in(self, delay_s: float) -> None:
+        if self.running:
+            self._next = self._node.reactor.callLater(delay_s, self._look)
+
+    def _look(self) -> None:
+        """See whether the members have changed without this node."""
+        parts, is_told, self._is_told, self._next = self._node.parts, self._is_told, False, None
+        if parts is None or self._node.inputs.is_stopped:
+            self._look_in(SOON_S)
+        elif parts.driver.participation.takes_part and not (is_told or parts.links.is_in_other_epoch):
+            self._look_in(LOOK_S)
+        else:
+            participation, tail = parts.driver.participation, parts.driver.tail
+            asked = participation.standing, participation.identity, (tail.log, tail.last)
+            found = self._in_thread(lambda: self._search(*asked)).addCallback(self._found, parts)
+            found.addErrback(lambda failure: log.failure("cannot see whether the members have changed", failure))
+            found.addCallback(self._look_again)
+
+    def _look_again(self, _: object) -> None:
+        self._look_in(0 if self._is_told else SOON_S if self._learner.has_state else LOOK_S)
+
+    def _apis_at(self, seats: Sequence[Seat]) -> dict[NodeId, NodeApi]:
+        """The pages of the other nodes: of those of the configuration, and of these."""
+        node = self._node
+        apis = {
+            seat.node: NodeApi(seat.node, parse_address(seat.http), PATIENCE_S, node.identity)
+            for seat in seats
+            if seat.http
+        }
+        apis = apis_of(node.config, PATIENCE_S, node.identity) | apis
+        return {other: api for other, api in apis.items() if other != node.node}
+
+    def _search(self, standing: Standing, identity: str, place: Place) -> Found | None:
+        """In a thread: ask the others. A new node learns meanwhile. `place`: how far this node is in its own epoch."""
+        learner = self._learner
+        if standing.founders:
+            learner.forget()
+        if not learner.has_state:
+            apis = self._apis_at(standing.seats)
+            seen = [status for status in all_statuses(apis).values() if isinstance(status, NodeStatus)]
+            found = _newest(seen, apis, standing, identity, place)
+            if not standing.founders and (found is None or found.state is None):
+                learner.begin(seen, identity)
+            return found
+        seal = learner.follow()
+        if seal is None:
+            return None
+        is_named = identity in [seat.identity for seat in seal.members]
+        return Found(Epoch(seal.epoch + 1, seal.members, learner.rescue), learner.take() if is_named else None)
+
+    def _found(self, found: Found | None, parts: Parts) -> None:
+        if found is None or parts is not self._node.parts or self._node.inputs.is_stopped or not self.running:
+            return
+        epoch, state, rest = found
+        if state is not None:
+            self.ended = _completed(parts.driver.tail, rest) if rest else ()
+            self._run(self._start_anew(parts, self._leave(self._pause(), epoch), lambda: state))
+        else:
+            parts.clients.tell_members(epoch.seats)
+            self._node.inputs.call(parts.driver.participation.leave, gone(self._node.node, epoch.number, epoch.seats))
+
+
+def _newest(
+    statuses: Sequence[NodeStatus], apis: dict[NodeId, NodeApi], own: Standing, identity: str, place: Place
+) -> Found | None:
     """The newest epoch of which others know, if it is newer than our own. A cluster that comes from another rescue does
-    not concern us, unless we are new, or it has let us in. `place`: how far we are in our own."""
+    not concern us, unless we are new, or it has let us in."""
     seen = [
         status
-        for status in all_statuses(apis).values()
-        if isinstance(status, NodeStatus)
-        and status.epoch > own.number
-        and (is_new or status.rescue == own.rescue or identity in [member.identity for member in status.members])
+        for status in statuses
+        if status.epoch > own.epoch
+        and (not own.founders or status.rescue == own.rescue or identity in [one.identity for one in status.members])
     ]
     if not seen:
         return None
     newest = max(seen, key=lambda status: (status.epoch, status.applied))
-    seats = tuple(Seat(NodeId(one.node), one.address, one.http, one.identity) for one in newest.members)
-    epoch = Epoch(newest.epoch, seats, newest.rescue)
-    if identity not in [seat.identity for seat in seats]:
+    epoch = Epoch(newest.epoch, newest.seats, newest.rescue)
+    if identity not in [seat.identity for seat in epoch.seats]:
         return Found(epoch)
     api = apis[NodeId(newest.node)]
     try:
@@ -210,10 +263,8 @@ def _rest(api: NodeApi, place: Place) -> list[Passage]:
     """What was applied behind a place, up to the end of its epoch."""
     passages: list[Passage] = []
     while not (passages and passages[-1].next):
-        log_name, slot = place
         try:
-            with api.long_order("archive", {"log": log_name, "slot": slot}) as answer:
-                passages.append(open_passage(answer.read()))
+            passages.append(passage_behind(api, place))
         except (NodeError, PassageError):
             return []
         place = passages[-1].end

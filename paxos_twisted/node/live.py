@@ -40,7 +40,7 @@ class Live:
     def __init__(self, config: Config, clock: Clock) -> None:
         self.tape: Tape | None = None
         """None until the node takes part."""
-        self._config = config
+        self.config = config
         self._clock = clock
         self._reels: deque[tuple[int, bytes]] = deque()  # (end, JSON)
         self._bytes = 0
@@ -62,10 +62,10 @@ class Live:
 
     def page(self, request: Request) -> Reply:
         """The page. It may run its script, and ask the nodes; nothing else."""
-        shared = self._config.shared
-        nodes = {node.id: f"http://{node.http}" if node.http else "" for node in self._config.nodes}
-        film = Film(shared.cluster, shared.engine, shared.application, self._config.members, 0)
-        policy = " ".join((LIVE_POLICY, *(_source(node.http) for node in self._config.nodes if node.http)))
+        shared = self.config.shared
+        nodes = {node.id: f"http://{node.http}" if node.http else "" for node in self.config.nodes}
+        film = Film(shared.cluster, shared.engine, shared.application, self.config.members, 0)
+        policy = " ".join((LIVE_POLICY, *(_source(node.http) for node in self.config.nodes if node.http)))
         return Reply(
             200,
             "text/html; charset=utf-8",
@@ -115,7 +115,7 @@ class Live:
             place = parse_address(origin.removeprefix("http://")).place
         except ValueError:
             return ()
-        is_ours = any(node.http is not None and node.http.place == place for node in self._config.nodes)
+        is_ours = any(node.http is not None and node.http.place == place for node in self.config.nodes)
         return (("Access-Control-Allow-Origin", origin),) if is_ours else ()
 
 

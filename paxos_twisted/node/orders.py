@@ -215,6 +215,8 @@ class Orders:
         if not isinstance(watch, str) or type(after) is not int or after < 0:
             raise ValueError("this order takes watch and told, as the answer before had them")
         parts = self._running({})
+        if self._watch is not None and self._watch.parts is not parts:  # the members have changed
+            self._watch.stop()
         if self._watch is None or self._watch.is_over:
             self._watch = Watch(parts, self._happenings, self._clock)
         return self._watch.take(watch, after)
@@ -232,7 +234,7 @@ class Orders:
             ValueError: the change makes no sense.
         """
         parts = self._running({})
-        change = _change_of(order, parts.date, self._config.members) if order else None
+        change = _change_of(order, parts.date, parts.links.local.members) if order else None
         driver = parts.driver
         if not driver.takes_commands:
             raise Refusal(f"node {driver.node} takes no commands{_whoever(driver.leader)}")

@@ -5,11 +5,12 @@
 
 It starts in three steps, none of which blocks: HTTP answers at once ("the node reads its log"); the store recovers in
 its own thread; then engine and driver are made and the node listens and dials. So a peer's connection is refused for as
-long as there is nothing to talk to.
+long as there is nothing to talk to. When the members change, engine, driver and links are made anew; all else stays.
 """
 # mypy: disallow-untyped-calls=False
 # (twisted.application and Failure have no annotations)
 
+import gc
 import os
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -31,6 +32,7 @@ from paxos_twisted.config.config import Config
 from paxos_twisted.core.command import Seal
 from paxos_twisted.core.engine import DiskState, LinkState, LogDamaged
 from paxos_twisted.core.events import Event
+from paxos_twisted.core.standing import Standing
 from paxos_twisted.identity import Identity, node_file
 from paxos_twisted.net.clients import operations_of
 from paxos_twisted.net.connections import Connections
@@ -56,12 +58,12 @@ from paxos_twisted.observe.http import make_site
 from paxos_twisted.observe.metrics import Metrics, new_registry
 from paxos_twisted.observe.notify import LagProbe, Notifier, Watchdog
 from paxos_twisted.output import dropped_lines
-from paxos_twisted.process import allow_files, collect_everything, end_process, tune_garbage_collection
+from paxos_twisted.process import allow_files, end_process, tune_garbage_collection
+from paxos_twisted.replica.bridge import arrive
 from paxos_twisted.replica.driver import TICK_MS, Driver
 from paxos_twisted.replica.inputs import Inputs
-from paxos_twisted.replica.tail import Ended
 from paxos_twisted.storage.directory import create, told_by
-from paxos_twisted.storage.recovery import Recovered
+from paxos_twisted.storage.recovery import Recovered, bridged
 from paxos_twisted.storage.sqlite_store import SqliteStore
 from paxos_twisted.types import NodeId
 
@@ -75,7 +77,7 @@ CLOSE_S: Final = 5.0
 """… and for its store to be closed: a dead disk must not keep the process alive."""
 
 COLLECT_S: Final = 2.0
-"""So long after a change of members the state of the epoch before is freed: clients are served again by then."""
+"""So long after a change of members the log of the epoch before is freed: clients are served again by then."""
 
 OWN_NAME_S: Final = 15.0
 """A node that starts waits at most this long to hear what its own name means; a name server may start later."""
@@ -115,28 +117,18 @@ def make_node(
     if first_start:
         create(node.data_dir, config.shared.cluster, node.id)
     own = _look_up_own([node.listen, node.http, extras.service])
-    audit = Audit(node.data_dir)
-
-    def make() -> NodeService:
-        format_no, standing = told_by(node.data_dir)
-        seats = standing.seats
-        is_member = any(seat.node == node.id for seat in seats)
-        return NodeService(
-            config.with_seats(node.id, seats) if is_member else config,
-            node.id,
-            reactor,
-            again=make,
-            format_no=format_no,
-            identity=identity,
-            audit=audit,
-            own=own,
-            tune=tune,
-            environ=os.environ if environ is None else environ,
-            on_failure=on_failure or (lambda reason: end_process(reactor)),
-            extras=extras,
-        )
-
-    return make()
+    return NodeService(
+        config,
+        node.id,
+        reactor,
+        identity=identity,
+        audit=Audit(node.data_dir),
+        own=own,
+        tune=tune,
+        environ=os.environ if environ is None else environ,
+        on_failure=on_failure or (lambda reason: end_process(reactor)),
+        extras=extras,
+    )
 
 
 class NodeService(MultiService):
@@ -148,8 +140,6 @@ class NodeService(MultiService):
         node: NodeId,
         reactor: Reactor,
         *,
-        again: "Callable[[], NodeService]",
-        format_no: int,
         identity: Identity | None,
         audit: Audit,
         own: Mapping[str, Found],
@@ -159,7 +149,9 @@ class NodeService(MultiService):
         extras: Extras = NO_EXTRAS,
     ) -> None:
         super().__init__()
-        self.config = config
+        format_no, standing = told_by(config.node(node).data_dir)
+        self._written = config
+        self.config = config = _with_members(config, node, standing)
         self.node = node
         self.reactor = reactor
         self.audit = audit
@@ -170,13 +162,9 @@ class NodeService(MultiService):
         self.http: HttpService | None = None
         self.failure = ""
         """Why the node had to stop by itself; empty when it had not."""
-        self.ended: tuple[Ended, ...] = ()
-        """What archives may still want from before the members changed."""
-        self.is_successor = False
-        """This process has been a node of the epoch before."""
         self.findings: list[str] = []
         """What the store said on opening."""
-        self.epochs = Epochs(self, again)
+        self.epochs = Epochs(self)
         self.epochs.setServiceParent(self)
         self._tune = tune
         self._extras = extras
@@ -186,7 +174,7 @@ class NodeService(MultiService):
         self._is_open = False
         self._started = reactor.seconds()
         self._recovered: Deferred[None] = Deferred()  # fires when the store has recovered, or cannot
-        self._closed: Deferred[None] = Deferred()  # fires when the store is closed
+        self._closed: Deferred[None]  # fires when the store is closed
         self.application = APPLICATIONS[config.shared.application].state_machine()
         self.application.format = format_no
         self.identity = identity
@@ -201,18 +189,11 @@ class NodeService(MultiService):
         self.connections = Connections(
             reactor, self.turn, self.metrics.connections_rejected, allow_files(DESCRIPTORS_WANTED)
         )
-        self.store = SqliteStore(
-            config.node(node).data_dir,
-            config.shared.cluster,
-            node,
-            terms=config.shared.terms,
-            call_from_thread=self._call_from_thread,
-            on_durable=self.inputs.on_persisted,
-            on_full=self._on_full,
-            on_failed=lambda error: self.fail(f"the disk failed: {error}", None),
-        )
+        self.store = self._new_store()
         # These guard themselves, or must not be held back when the inputs are stopped.
-        self._unguarded = (self.inputs.on_persisted, self._on_closed)
+        self._unguarded = (self._on_durable, self._on_failed, self._on_closed)
+        self._last_write: tuple[int, Deferred[None]] | None = None  # of a log that ends
+        self._listener: Listener
         self._gathered = gathered(reactor, self.turn)
         self._sockets = Sockets(reactor, own, self._gathered)
         self._handshakes = Handshakes(reactor)
@@ -238,8 +219,22 @@ class NodeService(MultiService):
         )  # fmt: skip
         self._is_opening = True
         self._calls = Calls(self._gathered)
-        future = self.store.start()
-        future.add_done_callback(lambda done: self._calls.soon(self._on_recovered, done))
+        self._open_store()
+
+    def _new_store(self) -> SqliteStore:
+        return SqliteStore(
+            self.config.node(self.node).data_dir,
+            self.config.shared.cluster,
+            self.node,
+            terms=self.config.shared.terms,
+            call_from_thread=self._call_from_thread,
+            on_durable=self._on_durable,
+            on_full=self._on_full,
+            on_failed=self._on_failed,
+        )
+
+    def _open_store(self) -> None:
+        self.store.start().add_done_callback(lambda done: self._calls.soon(self._on_recovered, done))
 
     def _on_recovered(self, future: "Future[Recovered]") -> None:
         error = future.exception()
@@ -264,6 +259,11 @@ class NodeService(MultiService):
         for finding in recovered.findings:
             log.warn("found in the log: {finding}", finding=finding)
         self.findings = list(recovered.findings)
+        before = self.parts
+        if before is not None and recovered.snapshot_lost is not None:
+            raise LogDamaged("the state that was just written cannot be read")
+        if before is None and self._tune:
+            tune_garbage_collection()
         parts = assemble(
             config=self.config,
             node=self.node,
@@ -279,21 +279,37 @@ class NodeService(MultiService):
             events=self.events,
             on_link=self._on_link,
             extras=self._extras,
+            before=before,
         )
-        parts.driver.tail.ended = self.ended
-        parts.links.on_newer_epoch = lambda: self.epochs.look(is_told=True)
+        parts.links.on_newer_epoch = self.epochs.on_newer
         self.parts = parts
-        self.live.tape = Tape(parts, self.events.happenings)
+        self.live.config, self.live.tape = self.config, Tape(parts, self.events.happenings)
+        self.inputs.is_stopped = False
+        if before is None:
+            self._begin(parts, recovered)
+            return
+        parts.driver.tail.ended = self.epochs.ended
+        self._listener.peers = parts.links
+        if recovered.snapshot is not None and parts.clients.feeds is not None:
+            parts.clients.feeds.on_installed()
+        if self.store.is_full:
+            self.inputs.on_disk(DiskState.FULL)
+        parts.links.start()
+        self.inputs.call(arrive, parts.driver, before.driver.participation.standing, int(time.monotonic() * 1000))
+        if self._tune:
+            self.reactor.callLater(COLLECT_S, gc.collect)
+
+    def _begin(self, parts: Parts, recovered: Recovered) -> None:
+        """The first parts of this process are there: listen, dial, and let time pass."""
         self.turn.before = parts.clients.take_in
         self.turn.after = self._after_turn
         self.inputs.flush()  # applies what the log holds behind the snapshot
         if self.failure:
             return
         if self._tune:
-            tune_garbage_collection()
-            if self.is_successor:
-                self.reactor.callLater(COLLECT_S, collect_everything)
+            gc.collect()
         listen = self.config.node(self.node).listen
+        self._listener = Listener(self.connections, parts.links, parts.clients)
         self.port = self._listen(listen)
         parts.links.start()
         self.events.on_started()
@@ -302,6 +318,34 @@ class NodeService(MultiService):
             "node {node} listens on {listen}; its log ends with record {seq}, its snapshot with slot {slot}",
             node=self.node, listen=str(listen), seq=recovered.last_seq, slot=recovered.last.snapshot,
         )  # fmt: skip
+
+    # From one epoch to the next: the inputs are stopped, see `paxos_twisted.node.epochs`
+
+    async def go_on(self, standing: Standing) -> None:
+        """Go on in the next epoch, once the bridge to it is durable."""
+        assert self.parts is not None
+        driver = self.parts.driver
+        self._last_write = driver.writes.last_no, Deferred()
+        self.store.hand_over()
+        await self._last_write[1]
+        if not (self._is_stopping or self.failure):
+            self.config = _with_members(self._written, self.node, standing)
+            self._join(bridged(driver.participation.identity, self.store.durable_seq, standing))
+
+    async def start_anew(self, standing: Standing, replace_log: "Callable[[], Deferred[None]]") -> None:
+        """Close the log, have it replaced by one that says `standing`, and go on with that."""
+        if self._is_stopping:
+            return
+        self._recovered = Deferred()
+        try:
+            await self._close_store()
+            await replace_log()
+        except Exception:
+            self._recovered.callback(None)
+            raise
+        self.config = _with_members(self._written, self.node, standing)
+        self.store = self._new_store()
+        self._open_store()
 
     # Running
 
@@ -337,6 +381,15 @@ class NodeService(MultiService):
                 rtt_ms = link.rtt_ms()
                 if rtt_ms is not None:
                     self.metrics.peer_rtt[str(peer)].observe(rtt_ms / 1000)
+
+    def _on_durable(self, write_no: int) -> None:
+        self.inputs.on_persisted(write_no)
+        if self._last_write is not None and write_no >= self._last_write[0]:
+            (_, done), self._last_write = self._last_write, None
+            done.callback(None)
+
+    def _on_failed(self, error: BaseException) -> None:
+        self.fail(f"the disk failed: {error}", None)
 
     def _on_full(self, is_full: bool) -> None:
         log.warn("the disk {word}", word="is full" if is_full else "has space again")
@@ -410,7 +463,8 @@ class NodeService(MultiService):
     async def _close_store(self) -> None:
         if not self._is_open or self.store.is_failed:
             return
-        closed = self._closed
+        self._is_open = False
+        closed = self._closed = Deferred()
         self.store.close(self._on_closed)
         closed.addTimeout(CLOSE_S, cast(IReactorTime, self.reactor))
         try:
@@ -439,8 +493,7 @@ class NodeService(MultiService):
 
     def _listen(self, where: Address) -> ListeningPort:
         """Let peers and clients in there."""
-        assert self.parts is not None
-        listener: Factory[Protocol] = Listener(self.connections, self.parts.links, self.parts.clients)
+        listener: Factory[Protocol] = self._listener
         if self.identity is not None:
             listener = EncryptedPort(listener, self.identity, self._handshakes, clear_text_refusal(self.node))
         return self._sockets.listen(where, listener)
@@ -468,6 +521,7 @@ class NodeService(MultiService):
                 events=self.events,
                 findings=self.findings,
                 state_hash=state_hash,
+                learner=self.epochs.learner_status(),
             )
         )
 
@@ -573,6 +627,11 @@ class HttpService(Service):
         super().stopService()
         port, self.port = self.port, None
         return port.stopListening() if port is not None else None
+
+
+def _with_members(config: Config, node: NodeId, standing: Standing) -> Config:
+    """The configuration with the members that the cluster has decided on, if this node is one of them."""
+    return config.with_seats(node, standing.seats) if any(seat.node == node for seat in standing.seats) else config
 
 
 def _warn(text: str) -> None:

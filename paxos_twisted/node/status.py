@@ -14,7 +14,7 @@ from paxos_twisted.net.peers import PeerLinks
 from paxos_twisted.node.assemble import Parts
 from paxos_twisted.observe.events import Events
 from paxos_twisted.observe.metrics import Metrics
-from paxos_twisted.observe.node_api import MemberStatus
+from paxos_twisted.observe.node_api import LearnerStatus, MemberStatus
 from paxos_twisted.observe.state_hash import StateHash
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.participation import Part
@@ -27,6 +27,8 @@ def not_ready(parts: Parts | None) -> str | None:
     if parts is None:
         return "the node reads its log"
     driver, links = parts.driver, parts.links
+    if parts.clients.is_draining:
+        return "the members change"
     if driver.participation.part is Part.FORGOTTEN:
         return driver.participation.problem()
     rejections = links.rejections()
@@ -58,6 +60,7 @@ def status(
     events: Events,
     findings: list[str],
     state_hash: StateHash,
+    learner: LearnerStatus | None,
 ) -> dict[str, Any]:
     """The JSON of /status: what driver and engine say of themselves, and what only the shell knows."""
     driver, links, clients = parts.driver, parts.links, parts.clients
@@ -99,11 +102,12 @@ def status(
         "state_hash": {"slot": state_hash.slot, "digest": state_hash.digest, "coverage": state_hash.coverage},
         "faults": None if links.faults is None else [format_rule(rule) for rule in links.faults.rules],
         "identity": driver.participation.identity,
-        "epoch": driver.state.epoch,
+        "epoch": driver.participation.standing.epoch,
         "format": driver.state.application.format,
         "newest_format": NEWEST,
         "rescue": driver.participation.standing.rescue,
         "members": _members(config, driver),
+        "learner": learner,
         "findings": [*findings, *driver.participation.problems(), *links.rejections()],
     }
 

@@ -37,7 +37,7 @@ class Watch:
         self._name = secrets.token_hex(8)
         self._lines: deque[Line] = deque(maxlen=LINES_KEPT)
         self._told = 0
-        self._parts = parts
+        self.parts = parts
         self._happenings = happenings
         self._clock = clock
         self._end: DelayedCall | None = None
@@ -55,7 +55,7 @@ class Watch:
         """The lines behind number `after` of the story `watch`; of another story all."""
         if self._end is not None and self._end.active():
             self._end.cancel()
-        self._end = self._clock.callLater(SILENCE_S, self._stop)
+        self._end = self._clock.callLater(SILENCE_S, self.stop)
         ahead_ns = date_ns(0)
         new = min(self._told - after if watch == self._name else self._told, len(self._lines))
         lines = list(self._lines)[len(self._lines) - new :]
@@ -81,14 +81,15 @@ class Watch:
             narrate(*about)
         except Exception:
             log.failure("watching this node has failed")
-            self._stop()
+            self.stop()
 
-    def _stop(self) -> None:
+    def stop(self) -> None:
+        """Tell nothing more."""
         if self.is_over:
             return
         self.is_over = True
         if self._end is not None and self._end.active():
             self._end.cancel()
-        self._parts.links.on_send.remove(self._on_send)
+        self.parts.links.on_send.remove(self._on_send)
         self._happenings.listener = None
-        self._parts.driver.on_applied = self._before
+        self.parts.driver.on_applied = self._before

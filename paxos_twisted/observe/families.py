@@ -184,6 +184,15 @@ class Group:
         for family in self.declared:
             setattr(self, family.attribute, family.storage(labels))
 
+    def set_peers(self, peers: Values) -> None:
+        """The members have changed. Numbers of those that stay go on."""
+        self.labels = msgspec.structs.replace(self.labels, peers=peers)
+        for family in self.declared:
+            if PEERS in family.labels.values():
+                old, new = getattr(self, family.attribute), family.storage(self.labels)
+                new.update({key: value for key, value in old.items() if key in new})
+                setattr(self, family.attribute, new)
+
     def collect(self) -> Iterator[Metric]:
         """The numbers of all families."""
         for family in self.declared:

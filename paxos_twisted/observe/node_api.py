@@ -13,6 +13,7 @@ import msgspec
 
 from paxos_twisted.address import Address, connect
 from paxos_twisted.config.config import Config
+from paxos_twisted.core.command import Seat
 from paxos_twisted.foreign import all_visible, visible
 from paxos_twisted.identity import Identity, IdentityError, Stranger, my_identity, why_not
 from paxos_twisted.observe.lines import Story
@@ -127,6 +128,15 @@ class MemberStatus(msgspec.Struct, frozen=True):
     """Of its data directory."""
 
 
+class LearnerStatus(msgspec.Struct, frozen=True):
+    """How far a new node is that follows the cluster without a vote."""
+
+    applied: int = NO_SLOT
+    is_caught_up: bool = False
+    trouble: str = ""
+    """Why it does not get on."""
+
+
 class NodeStatus(msgspec.Struct, frozen=True):
     """/status of one node. Keys that a newer node adds are ignored."""
 
@@ -170,6 +180,13 @@ class NodeStatus(msgspec.Struct, frozen=True):
     rescue: str = ""
     """Date and a random word of the last rescue; empty: there was none."""
     members: list[MemberStatus] = []
+    learner: LearnerStatus | None = None
+    """None: its data directory is not a new one."""
+
+    @property
+    def seats(self) -> tuple[Seat, ...]:
+        """The members, as a seal names them."""
+        return tuple(Seat(NodeId(one.node), one.address, one.http, one.identity) for one in self.members)
 
 
 class _EventsPage(msgspec.Struct, frozen=True):

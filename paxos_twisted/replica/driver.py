@@ -53,7 +53,7 @@ from paxos_twisted.replica.snapshots import Snapshots
 from paxos_twisted.replica.tail import Tail
 from paxos_twisted.replica.world import Clients, Disk, Feeds, Meter, Network, Shell
 from paxos_twisted.replica.writes import Writes
-from paxos_twisted.types import NO_NODE, ClientId, NodeId, Slot
+from paxos_twisted.types import NO_NODE, NO_SLOT, ClientId, NodeId, Slot
 from paxos_twisted.wire.client import NoLeader, Redirect, Refused, Reply, Unknown, reply_to
 
 TICK_MS = 20
@@ -86,6 +86,7 @@ class Driver:
         addresses: client address (host:port) of each node.
         snapshot_every: take a snapshot after this many slots.
         snapshot: the durable snapshot, if any.
+        floor: the log may lack the slots up to this one.
         last_record: number of the last record in the log.
         identity, place, standing: of the data directory, see `paxos_twisted.replica.participation`.
         word: makes random words.
@@ -108,6 +109,7 @@ class Driver:
         addresses: Mapping[NodeId, str],
         snapshot_every: int,
         snapshot: SnapshotTaken | None = None,
+        floor: Slot = NO_SLOT,
         last_record: int = 0,
         identity: str = "",
         place: str = "",
@@ -136,6 +138,7 @@ class Driver:
         self.backlog = Backlog(state.application, self._decode)
         """What the engine has given out and the state does not have yet."""
         self.writes = Writes(disk, last_record, shell.flush_soon, limits)
+        self._now_ms = 0
         self._other_peers = tuple(sorted(other for other in addresses if other != node))
         self.participation = Participation(
             node=node,
@@ -145,7 +148,7 @@ class Driver:
             standing=standing,
             writes=self.writes,
             network=network,
-            on_link=engine.on_link,
+            on_link=self._on_peer,
             on_event=shell.on_event,
             stop=shell.stop,
             word=word,
@@ -164,6 +167,7 @@ class Driver:
             writes=self.writes,
             every=snapshot_every,
             newest=snapshot,
+            floor=floor,
             settle=self._settle,
             once_applied=self.backlog.once_applied,
             on_installed=self._on_installed,
@@ -207,7 +211,6 @@ class Driver:
             clock=clock,
             soon=shell.flush_soon,
         )
-        self._now_ms = 0
         self._barrier_ms: int | None = None
         self._progress_ms = 0
         self._refuses_until_ms = 0  # on nearly full disks, while some node takes a snapshot
@@ -486,6 +489,11 @@ class Driver:
         self.engine.resign("stopping")
         self.shell.flush_soon()
 
+    def _on_peer(self, node: NodeId, state: LinkState) -> None:
+        self.engine.on_link(node, state)
+        if state is LinkState.UP and self.state.epoch and self._now_ms:
+            self.engine.on_tick(self._now_ms)  # clients may wait for the first election of the epoch
+
     def _on_progress(self, progress: Progress) -> None:
         if self.digest.contradicts(progress):
             self.shell.on_event(StateDiverged(progress.sender, progress.slot))
@@ -605,6 +613,9 @@ class Driver:
             self._tell_applied(slot, commands[: len(results)], results)
             if self.state.seal is not None:
                 backlog.clear()  # all that is void; clients will repeat it
+                self.engine.on_tick(self._now_ms)  # with these two the others hear now how far all is decided
+                self.engine.resign("stopping")
+                self._carry_out(self.engine.take_output())
                 self.shell.on_sealed(self.state.seal)
                 return
             backlog.due()

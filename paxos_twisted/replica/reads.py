@@ -168,6 +168,15 @@ class Reads:
         self.price -= price
         return price
 
+    def give_up(self) -> None:
+        """The log has ended: whoever waits here has to ask again."""
+        questions = [self._open, *(question for _, question in self._located)]
+        self._next.reads += [*self._ready, *(asked for one in questions if one is not None for asked in one.reads)]
+        self._open = None
+        self._located.clear()
+        self._ready.clear()
+        self._turn_away()
+
     @property
     def is_behind(self) -> bool:
         """More could be answered now."""

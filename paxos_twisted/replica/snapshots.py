@@ -44,6 +44,7 @@ class Snapshots:
         writes: where records are added.
         every: take a snapshot after this many slots.
         newest: the durable snapshot, if any.
+        floor: the disk keeps no snapshot below this slot.
         settle: leaves nothing decided with the engine, but not all of it is applied then.
         once_applied: does something when all that the engine has given out until now is applied, and nothing more.
         on_installed: the whole state was replaced by one with all that the engine has given out.
@@ -64,6 +65,7 @@ class Snapshots:
         writes: Writes,
         every: int,
         newest: SnapshotTaken | None,
+        floor: Slot,
         settle: Callable[[], None],
         once_applied: Callable[[Callable[[], None]], None],
         on_installed: Callable[[], None],
@@ -74,6 +76,9 @@ class Snapshots:
         self._limits = limits
         self.newest = newest
         """The newest durable snapshot."""
+        self.base = newest.slot if newest is not None else floor if floor == NO_SLOT else None
+        """Slot of the snapshot that the disk has after all writes; None: this state has not come from that one."""
+        self._lowest = floor if newest is None else newest.slot + 1  # that the disk would keep
         self.log_bytes = 0
         """Commands applied since the last one was begun. The driver counts them."""
         self.proposed_bytes = 0
@@ -97,7 +102,7 @@ class Snapshots:
         self._on_durable = on_durable
         self._clock = clock
         self._now_ms = 0
-        self._is_wanted = False
+        self._is_wanted = newest is None and state.applied != NO_SLOT  # it has come over a bridge
         self._is_beginning = False  # a picture is taken once the state has what the engine says of it
         self._picture: Picture | None = None
         self._pieces = 0  # of the picture, so far
@@ -268,8 +273,17 @@ class Snapshots:
         self._newest_bytes = self._pieces_bytes
         taken, begun = SnapshotTaken(picture.slot, self._pieces, picture.digest()), self._begun
         self._is_saving = True
-        self._writes.add(taken)
+        if self._write(taken):
+            self.base = taken.slot
         self._writes.once_durable(lambda: self._on_taken(taken, begun))
+
+    def _write(self, taken: SnapshotTaken) -> bool:
+        """Let a snapshot count. Returns whether the disk keeps it."""
+        self._writes.add(taken)
+        is_kept = taken.slot >= self._lowest
+        if is_kept:
+            self._lowest = taken.slot + 1
+        return is_kept
 
     def _on_saved(self, size: int) -> None:
         """A piece is durable. The next comes with a tick, which leaves most of the time to clients; in a hurry, now."""
@@ -301,6 +315,7 @@ class Snapshots:
             self.offer(peer)
         else:
             self.take_soon()  # this one may have rotted: replace it
+            self.base = None
             self._laggards.on_loss()
             self._network.send((peer,), SnapshotGone(self._node, slot))
 
@@ -373,10 +388,10 @@ class Snapshots:
             return  # it lacks what was executed here: a later one will have it
         self._installing = offer.slot
         taken = SnapshotTaken(offer.slot, offer.pieces, offer.digest)
-        self._writes.add(taken)
-        self._writes.once_durable(lambda: self._install(taken, assembly))
+        self.base, is_kept = None, self._write(taken)
+        self._writes.once_durable(lambda: self._install(taken, assembly, is_kept=is_kept))
 
-    def _install(self, taken: SnapshotTaken, assembly: Assembly) -> None:
+    def _install(self, taken: SnapshotTaken, assembly: Assembly, *, is_kept: bool) -> None:
         self._settle()  # what the engine has decided meanwhile belongs to the state before it is replaced
         self._installing = NO_SLOT
         self.newest = taken
@@ -390,6 +405,7 @@ class Snapshots:
         if taken.slot > self._engine.adu:
             self._is_beginning = False
             self._state.take_over(assembly)
+            self.base = taken.slot if is_kept else None
             self._on_installed()
         if self._own_part is not None:
             self._own_part.on_installed(taken.slot, part)

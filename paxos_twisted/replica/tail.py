@@ -97,6 +97,12 @@ class Tail:
         """The last slot of which it knows."""
         return _end(self._runs[-1]) if self._runs else self._after
 
+    def since(self, slot: Slot) -> list[DecidedRun] | None:
+        """All runs behind a slot; None: they are not here any more."""
+        if slot < self._after:
+            return None
+        return [run for _, run in self._runs[bisect_right(self._runs, slot, key=_end) :]]
+
     def end(self, last: Slot, begins: Slot) -> tuple[Ended, ...]:
         """The epoch has ended with slot `last`, and the next one begins behind `begins`: what its tail must know."""
         runs = [dated for dated in self._runs if dated[1].slot <= last]  # what is decided behind it is void

@@ -15,7 +15,7 @@ from twisted.internet.epollreactor import EPollReactor
 from paxos_twisted.address import Address, Unresolved
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, BankOp, BankResult
 from paxos_twisted.config.config import Config, parse
-from paxos_twisted.core.command import Command
+from paxos_twisted.core.command import Command, Seat
 from paxos_twisted.core.engine import DiskState
 from paxos_twisted.core.multipaxos.messages import Learn, Prepare
 from paxos_twisted.net import dial
@@ -26,9 +26,10 @@ from paxos_twisted.node.orders import Orders
 from paxos_twisted.node.service import NodeService, make_node
 from paxos_twisted.observe.http import Refusal
 from paxos_twisted.observe.reel import Reels
+from paxos_twisted.storage.directory import first_state
 from paxos_twisted.storage.errors import StoreNotEmpty
 from paxos_twisted.types import NO_NODE, ClientId, NodeId, Round, Slot
-from paxos_twisted.wire.client import Answer, NoLeader, ProtocolError, Redirect, Refused, Unknown
+from paxos_twisted.wire.client import Answer, Members, NoLeader, ProtocolError, Redirect, Refused, Unknown
 from paxos_twisted.wire.frames import FrameReader, frame
 from paxos_twisted.wire.handshake import ClientWelcome, Rejected
 
@@ -37,7 +38,7 @@ pytestmark = pytest.mark.integration
 HOST = "127.0.0.1"
 
 _frame = msgspec.msgpack.Decoder(
-    ClientWelcome | Rejected | Answer | Refused | Redirect | NoLeader | Unknown | ProtocolError
+    Members | ClientWelcome | Rejected | Answer | Refused | Redirect | NoLeader | Unknown | ProtocolError
 )
 
 
@@ -445,6 +446,72 @@ def test_a_full_disk_is_told_to_the_engine_and_taken_back(cluster: Cluster) -> N
     cluster.pump(lambda: cluster.leader not in (0, leader))
     node._on_full(False)
     cluster.pump(lambda: node.inputs.driver.disk_state is DiskState.GOOD)
+
+
+# Members
+
+
+def change_members(cluster: Cluster, *nodes: int) -> None:
+    """Until all nodes that run have applied it."""
+    drivers = {number: node.inputs.driver for number, node in cluster.nodes.items()}
+    epoch = drivers[cluster.leader].state.epoch
+    seats = tuple(
+        Seat(one.id, str(one.address), "", drivers[one.id].participation.identity)
+        for one in map(cluster.config.node, nodes)
+    )
+    cluster.nodes[cluster.leader].inputs.call(drivers[cluster.leader].seal, seats)
+    cluster.pump(lambda: all(node.inputs.driver.state.epoch > epoch for node in cluster.nodes.values()))
+
+
+def until(client: Client, kind: type[Any]) -> Any:
+    """The next frame of this kind."""
+    while not isinstance(found := client.next(), kind):
+        assert found is not None, "the connection was closed"
+    return found
+
+
+def test_clients_stay_connected_while_members_change_and_hear_where_they_are(cluster: Cluster) -> None:
+    cluster.start(1, 2, 3, first_start=True)
+    cluster.until_ready()
+    stays = cluster.leader
+    leaves = stays % 3 + 1
+    client, idle = Client(cluster, stays), Client(cluster, leaves, client=8)
+    until(client, ClientWelcome)
+    until(idle, ClientWelcome)
+    change_members(cluster, stays)
+    cluster.pump(lambda: cluster.nodes[stays].ready() is None)
+    for one in client, idle, Client(cluster, leaves, client=9):
+        assert until(one, Members).addresses == (str(cluster.config.node(stays).address),)
+    client.deposit(1)
+    until(client, Answer)
+
+
+def test_a_node_that_has_left_still_has_the_state_after_a_restart(cluster: Cluster) -> None:
+    cluster.start(1, 2, 3, first_start=True)
+    cluster.until_ready()
+    leader = cluster.leader
+    client = Client(cluster, leader)
+    client.deposit(1)
+    until(client, Answer)
+    change_members(cluster, leader % 3 + 1)
+    before = first_state(cluster.nodes[leader].inputs.driver.state)
+    cluster.stop(leader)
+    cluster.start(leader)
+    cluster.pump(lambda: cluster.nodes[leader].parts)
+    assert first_state(cluster.nodes[leader].inputs.driver.state) == before
+
+
+def test_a_disk_that_fails_between_two_epochs_stops_the_node(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*_: object) -> None:
+        raise OSError("broken")
+
+    cluster.start(1, 2, 3, first_start=True)
+    cluster.until_ready()
+    leader = cluster.leader
+    monkeypatch.setattr("paxos_twisted.storage.seal.Seal.seal_bridge", fail)
+    cluster.nodes[leader].inputs.call(cluster.nodes[leader].inputs.driver.seal, ())
+    cluster.pump(lambda: leader in cluster.failures)
+    assert cluster.failures[leader] == "the disk failed: broken"
 
 
 # Orders and status

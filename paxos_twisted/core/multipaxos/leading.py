@@ -110,7 +110,10 @@ class Leading:
         if state is LinkState.UP:
             connected = len(self.replica.links_up) + 1
             if connected == self.replica.quorum_size and self.leader == NO_NODE and self.role == FOLLOWER:
-                self.sticky.lose(self.replica.now_ms, self.replica.members)  # a campaign makes sense only now
+                # A campaign makes sense only now. For the first leader of a log nobody waits for those who are away.
+                is_first = self.sticky.leader_rnd == NO_ROUND
+                rivals = self.replica.failure_detector.connected() if is_first else self.replica.members
+                self.sticky.lose(self.replica.now_ms, rivals)
             if node == self.sticky.leader:
                 self.sticky.link_lost = False
             return

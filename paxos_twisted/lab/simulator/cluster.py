@@ -18,10 +18,9 @@ from paxos_twisted.address import Address
 from paxos_twisted.check.history import History
 from paxos_twisted.core.command import Command, Seal, Seat, UserChange
 from paxos_twisted.core.engine import Engine
-from paxos_twisted.core.records import Record
+from paxos_twisted.core.records import Bridge, Record
 from paxos_twisted.core.standing import Standing
 from paxos_twisted.core.table import Parts
-from paxos_twisted.formats import OLDEST
 from paxos_twisted.identity import USER, Who
 from paxos_twisted.lab.simulator.applications import Habits, Workload
 from paxos_twisted.lab.simulator.disk import AMPLE, SimDisk
@@ -41,8 +40,7 @@ from paxos_twisted.limits import LIMITS, Limits
 from paxos_twisted.net.faults import FaultLayer, Rule
 from paxos_twisted.observe.lines import CHANGE
 from paxos_twisted.replica.participation import Part
-from paxos_twisted.storage.directory import FirstState
-from paxos_twisted.types import NodeId
+from paxos_twisted.types import NodeId, Slot
 from paxos_twisted.wire.frames import FrameReader
 
 PROBE = Habits(requests=3, think_ms=1, timeout_ms=300)
@@ -482,6 +480,8 @@ class Cluster:
         if self.film is not None:  # first: the next line may find that it is wrong
             self.film.durable(node, records)
         self.nodes[node].invariants.on_durable(node, records)
+        if records and type(bridge := records[-1]) is Bridge:
+            self.entered(node, bridge.standing, bridge.standing.begins)
 
     def set_members(self, members: Sequence[NodeId]) -> None:
         """As `paxosctl members set`: let the data directories be members that these nodes have now. Asked again until
@@ -496,7 +496,7 @@ class Cluster:
                 is_there = machine.driver is not None and machine.epoch == epoch and not machine.is_frozen
                 if is_there and machine.engine is not None and machine.engine.takes_commands:
                     self.tell(machine.node, f"is asked to make {listed(members)} the members")
-                    machine.ask(lambda driver: driver.seal(seats, OLDEST))  # whatever is new
+                    machine.ask(lambda driver: driver.seal(seats))
                     break
             self.scheduler.after(200, ask)
 
@@ -546,13 +546,13 @@ class Cluster:
         elif self.seals[seal.epoch] != seal:
             raise Violation(f"AGR: epoch {seal.epoch} ends with {seal!r}, and with {self.seals[seal.epoch]!r}")
 
-    def entered(self, node: NodeId, standing: Standing, first: FirstState) -> None:
-        """A node goes on in another epoch, with this state."""
+    def entered(self, node: NodeId, standing: Standing, slot: Slot) -> None:
+        """The disk of a node is in another epoch, and has the state after this slot."""
         self.note(lambda: f"node {node} enters epoch {standing.epoch}")
         if standing.is_member:
             if node not in self.epochs[standing.epoch].nodes:
                 raise Violation(f"AGR: node {node} takes part in epoch {standing.epoch}, whose seal does not name it")
-            self.epochs[standing.epoch].view(node).snapshot = first.taken.slot
+            self.epochs[standing.epoch].view(node).snapshot = slot
             self.banned.discard(node)
 
     def ahead_of(self, machine: SimNode) -> SimNode | None:

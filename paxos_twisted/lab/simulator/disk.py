@@ -47,6 +47,7 @@ class Image(msgspec.Struct):
     taken: bytes | None
     pieces: dict[tuple[Slot, int], tuple[bytes, int]]
     standing: bytes | None = None
+    bridge: bytes | None = None
 
     def copy(self) -> "Image":
         """A copy that does not change with the original."""
@@ -165,7 +166,9 @@ class SimDisk:
             raise StoreMissing("the data directory holds no log")
         seal = Seal(CLUSTER, self.node, image.identity)
         pieces = [StoredPiece(slot, index, data, crc) for (slot, index), (data, crc) in sorted(image.pieces.items())]
-        stored = Stored(sorted(image.rows.items()), image.last, image.taken, pieces, standing=image.standing)
+        stored = Stored(
+            sorted(image.rows.items()), image.last, image.taken, pieces, False, image.standing, image.bridge
+        )
         recovered = recover(stored, seal, self._limits)
         last = recovered.last
         for seq in [seq for seq in image.rows if seq > last.seq or seq < last.first]:
@@ -258,6 +261,8 @@ class SimDisk:
             image.taken = transaction.taken
         if transaction.standing is not None:
             image.standing = transaction.standing
+        if transaction.bridge is not None:
+            image.bridge = transaction.bridge
         for piece in transaction.delete_pieces:
             image.pieces.pop(piece, None)
         while self._first <= transaction.delete_rows:
@@ -310,7 +315,7 @@ class SimDisk:
     # ---- damage
 
     def rot(self, rng: random.Random, seq: int | None = None) -> str:
-        """Flip one bit in row `seq`, or in any row or snapshot piece. Returns what was hit, or ""."""
+        """Flip one bit in row `seq`, or in any row, snapshot piece or bridge. Returns what was hit, or ""."""
         image = self.image
         if image is None:
             return ""
@@ -320,11 +325,14 @@ class SimDisk:
         else:
             targets += [("row", number) for number in sorted(image.rows)]
             targets += sorted(image.pieces)
+            targets += [("bridge", 0)] if image.bridge else []
         if not targets:
             return ""
         target = targets[int(rng.random() * len(targets))]
         kind, number = target
-        if isinstance(kind, str):
+        if kind == "bridge":
+            image.bridge = flip(image.bridge or b"", rng)
+        elif isinstance(kind, str):
             image.rows[number] = flip(image.rows[number], rng)
         else:
             data, crc = image.pieces[kind, number]

@@ -240,8 +240,12 @@ class LogInvariants(Invariants):
         if type(record) is SnapshotTaken:
             view = self.view(node)
             view.snapshot = max(view.snapshot, record.slot)  # storage keeps no older one than it has
-            if self.digests.setdefault(record.slot, record.digest) != record.digest:
-                raise Violation(f"EQ: node {node} has another state hash after slot {record.slot} than others had")
+            self.on_copied(node, record.slot, record.digest)
+
+    def on_copied(self, node: NodeId, slot: Slot, digest: str) -> None:
+        """EQ."""
+        if self.digests.setdefault(slot, digest) != digest:
+            raise Violation(f"EQ: node {node} has another state hash after slot {slot} than others had")
 
     def on_installed(self, node: NodeId, slot: Slot, digest: str, is_foreign: bool) -> None:
         """ADU and EQ."""

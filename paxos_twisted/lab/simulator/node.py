@@ -13,7 +13,7 @@ from paxos_twisted.core.engine import DiskState, Engine, LinkState, LogDamaged
 from paxos_twisted.core.events import ApplicationFailed, Event, PeerRefused, Shut
 from paxos_twisted.core.records import SnapshotTaken
 from paxos_twisted.core.registry import ENGINES
-from paxos_twisted.core.replicated import Assembly, Picture, ReplicatedState, digest_of, pieces_of
+from paxos_twisted.core.replicated import Assembly, Picture, ReplicatedState, digest_of
 from paxos_twisted.core.standing import Introduction, Standing, gone, standing_in
 from paxos_twisted.lab.simulator.applications import ON_PURPOSE
 from paxos_twisted.lab.simulator.disk import SimDisk
@@ -24,13 +24,14 @@ from paxos_twisted.lab.simulator.sockets import Socket
 from paxos_twisted.limits import Limits
 from paxos_twisted.observe.events import Events
 from paxos_twisted.replica.agreed_time import AgreedTime
+from paxos_twisted.replica.bridge import arrive, cross
 from paxos_twisted.replica.driver import TICK_MS, Driver
 from paxos_twisted.replica.inputs import Inputs
 from paxos_twisted.replica.proposer_time import Proposal, ProposerTime
-from paxos_twisted.storage.directory import FirstState
+from paxos_twisted.storage.directory import FirstState, first_state
 from paxos_twisted.storage.errors import StoreError
 from paxos_twisted.storage.recovery import Recovered
-from paxos_twisted.types import NO_SLOT, NodeId, Slot
+from paxos_twisted.types import NodeId, Slot
 from paxos_twisted.wire.client import Read
 
 if TYPE_CHECKING:
@@ -157,6 +158,7 @@ class SimNode:
         self.is_in_other_epoch = False
         """A peer has not heard of the same members."""
         self._looks = 0
+        self._crossing: tuple[int, Action] | None = None  # the write of a bridge, and what follows it
         self.rejections = 0
         """How often a peer refused this node's data directory."""
         self._cluster = cluster
@@ -224,7 +226,8 @@ class SimNode:
             shell=self,
             addresses={member: cluster.addresses[member] for member in members},
             snapshot_every=cluster.snapshot_every,
-            snapshot=recovered.snapshot,
+            snapshot=recovered.newest,
+            floor=recovered.floor,
             last_record=recovered.last_seq,
             identity=recovered.identity,
             place=self.disk.place,
@@ -255,11 +258,15 @@ class SimNode:
             is_ordered=kind.is_ordered,
             limits=cluster.limits,
         )
-        state.epoch = self.epoch
-        applied = NO_SLOT
-        if recovered.snapshot is not None:
-            applied = recovered.snapshot.slot
-            state.install(applied, recovered.pieces, recovered.snapshot.digest)
+        if recovered.bridge is None:
+            recovered.fill(state)
+        else:  # the evidence of this epoch knows nothing before its beginning: it is shown where the bridge leads
+            other = cluster.workload.application()
+            plain = ReplicatedState(other, cluster.session_expiry, is_ordered=kind.is_ordered, limits=cluster.limits)
+            recovered.fill(plain)
+            first = first_state(plain)
+            state.install(plain.applied, first.pieces, first.taken.digest)
+            state.begin(self.epoch)
         engine = kind.make(
             self.node,
             members,
@@ -267,8 +274,8 @@ class SimNode:
             random.Random(self._rng.getrandbits(64)),
             recovered.records,
             recovered.lost,
-            recovered.last.snapshot,
-            applied,
+            recovered.floor,
+            state.applied,
             application=application,
             part=state.engine_part,
         )
@@ -278,7 +285,7 @@ class SimNode:
         """The process is gone, with everything in its memory."""
         self.is_running = False
         self.is_frozen = False
-        self.driver = self.engine = self.state = self.port = None
+        self.driver = self.engine = self.state = self.port = self._crossing = None
         self._waiting.clear()
         self.at_end_of_turn = None
         self._is_end_planned = False
@@ -398,6 +405,8 @@ class SimNode:
         """Writes up to this number are durable."""
         if self.driver is not None:
             self.driver.on_persisted(write_no)
+        elif self._crossing is not None and write_no >= self._crossing[0]:
+            self._scheduler.after(0, self._crossing[1])
 
     def disk_changed(self, state: DiskState) -> None:
         """The disk is full, or good again."""
@@ -493,22 +502,37 @@ class SimNode:
         assert driver is not None
         state.pass_seal(seal)
         self._cluster.on_sealed(seal)
-        first = _first(state.applied, list(pieces_of(state)))
+        first = first_state(state)
         self.invariants.on_copied(self.node, state.applied, first.taken.digest)
-        standing = standing_in(seal.epoch + 1, seal.members, self.node, self.disk.standing(), self.disk.place)
-        self._leave_epoch(int(self._rng.random() * 20), standing, first)
-
-    def _leave_epoch(self, delay_ms: int, standing: Standing, first: FirstState) -> None:
+        before = driver.participation.standing
+        standing = standing_in(seal.epoch + 1, seal.members, self.node, before, self.disk.place)
         self.driver = None  # nobody asks this process anything more
-        self._scheduler.after(delay_ms, partial(self._enter_epoch, self.incarnation, standing, first))
+        self._later(int(self._rng.random() * 20), self._leave_epoch, driver, standing, first)
 
-    def _enter_epoch(self, incarnation: int, standing: Standing, first: FirstState) -> None:
+    def _later(self, delay_ms: int, action: Callable[..., None], *given: Any) -> None:
+        self._scheduler.after(delay_ms, partial(self._if_alive, self.incarnation, partial(action, *given)))
+
+    def _if_alive(self, incarnation: int, action: Action) -> None:
         if self.is_running and self.incarnation == incarnation:
-            self.disk.kill()
-            self.end()
+            action()
+
+    def _leave_epoch(self, driver: Driver, standing: Standing, first: FirstState) -> None:
+        before = driver.participation.standing
+        if cross(driver, standing) is None:
+            self._enter_epoch(before, standing, first)
+        else:
+            then = partial(self._if_alive, self.incarnation, partial(self._enter_epoch, before, standing, None))
+            self._crossing = driver.writes.last_no, then
+
+    def _enter_epoch(self, before: Standing, standing: Standing, first: FirstState | None) -> None:
+        """With a log that begins with `first`, or over a bridge. Unlike a real node it reads its disk again."""
+        self.disk.kill()
+        self.end()
+        if first is not None:
             self.disk.enter_epoch(standing, first)
-            self._cluster.entered(self.node, standing, first)
-            self.start("goes on with the new members")
+            self._cluster.entered(self.node, standing, first.taken.slot)
+        if self.start("goes on with the new members") and self.driver is not None:
+            self.hand_over(partial(arrive, self.driver, before, int(self._local_ms())))
 
     def _look_for_epoch(self) -> None:
         """As `paxos_twisted.node.epochs`: see whether the members have changed without this node."""
@@ -536,13 +560,13 @@ class SimNode:
             first = _first(picture.slot, pieces)
             other.invariants.on_copied(other.node, picture.slot, first.taken.digest)
             delay_ms = 5 + int(self._rng.random() * 100)
-            self._scheduler.after(delay_ms, partial(self._fetched, self.incarnation, standing, first))
+            self._later(delay_ms, self._fetched, standing, first)
 
         other.driver.photograph(take)
 
-    def _fetched(self, incarnation: int, standing: Standing, first: FirstState) -> None:
-        if self.driver is not None and self.incarnation == incarnation:
-            self._leave_epoch(0, standing, first)
+    def _fetched(self, standing: Standing, first: FirstState) -> None:
+        if self.driver is not None:
+            self._enter_epoch(self.driver.participation.standing, standing, first)
 
     def stop(self, reason: str) -> None:
         """The driver or the disk says that this process must end now."""

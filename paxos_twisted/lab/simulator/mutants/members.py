@@ -14,6 +14,8 @@ from paxos_twisted.lab.simulator.disk import SimDisk
 from paxos_twisted.lab.simulator.mutation import mutant
 from paxos_twisted.lab.simulator.node import SimNode
 from paxos_twisted.storage.directory import FirstState
+from paxos_twisted.storage.transaction import Planner
+from paxos_twisted.storage.truncation import Prefix
 
 
 @mutant(
@@ -103,20 +105,14 @@ def _election_counts_old_members(put: Any) -> None:
 
 
 def _keeps_old_records(put: Any) -> None:
-    """A node that enters an epoch begins with the records of the one before."""
-    enter, restore = SimNode._enter_epoch, SimNode._restore
-    old: list[Any] = []
+    """A bridge leaves the records of the epoch before where they are."""
+    cross = Planner._cross
+    put(Planner, "_cross", lambda self, transaction, bridge, seq: cross(self, transaction, bridge, 0))
+    put(Prefix, "clear", lambda self, last: None)
 
-    def entering(self: SimNode, *given: Any) -> None:
-        old[:] = [record for _, record in self.disk.log()]
-        enter(self, *given)
-        old.clear()
 
-    def restoring(self: SimNode, recovered: Any, members: Any) -> Any:
-        return restore(self, msgspec.structs.replace(recovered, records=[*old, *recovered.records]), members)
-
-    put(SimNode, "_enter_epoch", entering)
-    put(SimNode, "_restore", restoring)
+def _without_bridges(put: Any) -> None:
+    put(simulated, "cross", lambda driver, standing: None)
 
 
 @mutant(
@@ -140,6 +136,7 @@ def _epaxos_old_votes_stay(put: Any) -> None:
     "epoch-not-durable", "The new log is on the disk before a node speaks in its epoch.", scenario="shrink-and-grow"
 )
 def _epoch_not_durable(put: Any) -> None:
+    _without_bridges(put)
     enter, cut_power = SimDisk.enter_epoch, SimDisk.cut_power
     before: dict[SimDisk, Any] = {}
 
@@ -171,6 +168,7 @@ def _sessions_end_with_epoch(put: Any) -> None:
     harm="The new members begin without the old state, and decide the first slots a second time.",
 )
 def _leaves_at_once(put: Any) -> None:
+    _without_bridges(put)
     enter = SimDisk.enter_epoch
     put(
         SimDisk,

@@ -1,0 +1,157 @@
+"""A new node catches up without a vote: it fetches the state, and then follows the log as an archive does.
+
+It writes nothing and promises nothing, and no member waits for it. When it applies a seal that names it, it has the
+state with which the next epoch begins. Everything here blocks, and runs in one thread at a time.
+"""
+
+import time
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from twisted.logger import Logger
+
+from paxos_twisted.apps.registry import APPLICATIONS
+from paxos_twisted.config.config import Shared
+from paxos_twisted.core.command import Seal, Seat
+from paxos_twisted.core.registry import ENGINES
+from paxos_twisted.core.replicated import Assembly, ReplicatedState, SnapshotError, replay
+from paxos_twisted.formats import problem_of
+from paxos_twisted.observe.node_api import LearnerStatus, NodeApi, NodeError, NodeStatus
+from paxos_twisted.replica.tail import Place
+from paxos_twisted.storage.archive import Passage, PassageError, open_passage
+from paxos_twisted.storage.backup import Backup, BackupError
+from paxos_twisted.storage.directory import FirstState, first_state
+from paxos_twisted.types import NO_SLOT, NodeId
+
+FAILURES_MAX: Final = 3
+"""When so often in a row nobody can tell what comes next, the state is given up."""
+
+AGAIN_S: Final = 5.0
+"""The whole state is fetched so often at most: it costs the member that gives it."""
+
+log = Logger()
+
+
+class Learner:
+    """The state of a cluster at a node that is no member.
+
+    Args:
+        apis_at: the pages of other nodes, by their ids; those of these seats are among them.
+    """
+
+    def __init__(self, shared: Shared, apis_at: Callable[[Sequence[Seat]], dict[NodeId, NodeApi]]) -> None:
+        self.status = LearnerStatus()
+        """For other threads."""
+        self.is_stopped = False
+        """Set by another thread."""
+        self.rescue = ""
+        """Which rescue the cluster has come from."""
+        self._shared = shared
+        self._apis_at = apis_at
+        self._state: ReplicatedState | None = None
+        self._place: Place = ("", NO_SLOT)
+        self._sources: list[NodeApi] = []  # the one that has answered last is the first
+        self._failures = 0
+        self._fetched_s = float("-inf")
+
+    @property
+    def has_state(self) -> bool:
+        """It can follow."""
+        return self._state is not None
+
+    def begin(self, statuses: Sequence[NodeStatus], identity: str) -> None:
+        """Fetch the state from a member that serves, if there is one. Rather not from the leader: it has most to do."""
+        serving = [one for one in statuses if one.ready and one.cluster == self._shared.cluster]
+        if not serving or time.monotonic() - self._fetched_s < AGAIN_S:
+            return
+        source = max(serving, key=lambda one: (one.epoch, one.role != "leader"))
+        if identity in [seat.identity for seat in source.seats]:
+            return  # the seal has passed
+        self._sources = sorted(self._apis_at(source.seats).values(), key=lambda api: api.node != source.node)
+        self.rescue, self._failures = source.rescue, 0
+        try:
+            with self._sources[0].long_order("backup", {"stale": True}) as answer:
+                backup = Backup(answer)
+                if backup.head.epoch == source.epoch:
+                    self._install(backup)
+        except (NodeError, BackupError, SnapshotError) as error:
+            self.forget(f"node {source.node} cannot give its state: {error}")
+        self._fetched_s = time.monotonic()
+
+    def _install(self, backup: Backup) -> None:
+        head, shared = backup.head, self._shared
+        if (head.engine, head.application) != (shared.engine, shared.application):
+            raise BackupError(f"it runs {head.engine} and {head.application}")
+        application = APPLICATIONS[head.application].state_machine()
+        application.format = head.format
+        is_ordered = ENGINES[head.engine].is_ordered
+        state = ReplicatedState(application, head.session_expiry, is_ordered=is_ordered, state_mib=head.state_mib)
+        state.is_awaited = lambda client: False  # nobody: reads are not executed
+        assembly = Assembly(state, head.slot)
+        for piece in backup:
+            if self.is_stopped:
+                return
+            assembly.add(piece)
+        assembly.check(backup.digest)
+        state.take_over(assembly)
+        state.begin(head.epoch)
+        self._state, self._place, self.status = state, (head.log, head.slot), LearnerStatus(head.slot)
+        log.info("this node has the state after slot {slot}, and follows without a vote", slot=head.slot)
+
+    def follow(self) -> Seal | None:
+        """Apply all that is new, or up to a seal, which is returned."""
+        state = self._state
+        assert state is not None
+        while not self.is_stopped and (passage := self._next()) is not None:
+            for _, run in passage.runs:
+                replay(state, run.slot, run.count, run.body)
+            self._place, self.status = passage.end, LearnerStatus(state.applied, passage.is_all)
+            if (seal := state.seal) is not None:
+                if problem := problem_of(seal.format):
+                    self.forget(f"the cluster {problem}")
+                    return None
+                state.pass_seal(seal)
+                state.begin(seal.epoch + 1)
+                self._sources = list(self._apis_at(seal.members).values())
+                return seal
+            if passage.is_all:
+                break
+        return None
+
+    def _next(self) -> Passage | None:
+        troubles = []
+        for api in self._sources:
+            try:
+                passage = passage_behind(api, self._place)
+            except (NodeError, PassageError) as error:
+                troubles.append(f"node {api.node}: {error}")
+            else:
+                self._sources, self._failures = [api, *(other for other in self._sources if other is not api)], 0
+                return passage
+        self._failures += 1
+        if self._failures >= FAILURES_MAX:
+            self.forget("; ".join(troubles))
+        return None
+
+    def take(self) -> FirstState:
+        """The state, for a log to begin with."""
+        state, self._state = self._state, None
+        assert state is not None
+        return first_state(state)
+
+    def forget(self, trouble: str = "") -> None:
+        """Give the state up."""
+        if trouble and trouble != self.status.trouble:
+            log.warn("this node cannot follow the cluster: {trouble}", trouble=trouble)
+        self._state, self.status = None, LearnerStatus(trouble=trouble)
+
+
+def passage_behind(api: NodeApi, place: Place) -> Passage:
+    """What a node has applied behind a place, or the beginning of that.
+
+    Raises:
+        NodeError, PassageError: it does not tell.
+    """
+    log_name, slot = place
+    with api.long_order("archive", {"log": log_name, "slot": slot}) as answer:
+        return open_passage(answer.read())
