@@ -1,6 +1,7 @@
 """paxosctl members: who belongs to the cluster, and how that changes."""
 
 import time
+from contextlib import suppress
 from typing import Any, NoReturn
 
 import click
@@ -20,11 +21,12 @@ from paxos_twisted.ctl.command_line import (
 )
 from paxos_twisted.ctl.screens import duration
 from paxos_twisted.observe.agreement import Statuses
-from paxos_twisted.observe.node_api import MemberStatus, NodeApi, NodeError, NodeStatus, all_statuses
-from paxos_twisted.types import NodeId
+from paxos_twisted.observe.node_api import LearnerStatus, MemberStatus, NodeApi, NodeError, NodeStatus, all_statuses
+from paxos_twisted.types import NO_SLOT, NodeId
 
 POLL_S = 0.05
 ASK_AGAIN_S = 2.0
+LOOK_S = 0.2
 
 
 @click.command(epilog=EXIT_CODES)
@@ -45,8 +47,8 @@ def members(settings: Settings, /, action: str, nodes: tuple[int, ...], wait: fl
       paxosctl members upgrade      use what is new in the version that all of them run
 
     To replace a node whose disk is lost, start it with an empty data directory (paxosnode --first-start), then `set`.
-    To add, remove or move nodes, change the configuration, start the new ones with it, then `set`. Clients wait for a
-    moment only.
+    To add, remove or move nodes, change the configuration, start the new ones with it, then `set`. A new node first
+    catches up as a learner, without a vote. Clients wait for a moment only.
 
     After all nodes have got a new version, you can still go back to the old one, until you `upgrade`.
     """
@@ -60,7 +62,7 @@ def members(settings: Settings, /, action: str, nodes: tuple[int, ...], wait: fl
         _set(settings, config, statuses, wait, _wanted(action, nodes, config, _newest(statuses)))
     if action != "show":
         statuses = all_statuses(settings.apis(config))
-    _show(settings, statuses)
+    _show(settings, config, statuses)
 
 
 def _newest(statuses: Statuses) -> NodeStatus:
@@ -71,22 +73,30 @@ def _newest(statuses: Statuses) -> NodeStatus:
     return max(seen, key=lambda status: (status.epoch, status.applied))
 
 
-def _show(settings: Settings, statuses: Statuses) -> NoReturn:
+def _show(settings: Settings, config: Config, statuses: Statuses) -> NoReturn:
     newest = _newest(statuses)
+    learners = {
+        node: status.learner for node, status in statuses.items() if isinstance(status, NodeStatus) and status.learner
+    }
     if settings.is_json:
-        print_json({"epoch": newest.epoch, "members": newest.members})
+        print_json({"epoch": newest.epoch, "members": newest.members, "learners": learners})
         raise SystemExit(EXIT_OK)
     table = Table(box=None, pad_edge=False, header_style="dim")
-    for name in ("node", "address", "slots", "up", ""):
-        table.add_column(name, justify="left" if name in ("address", "") else "right")
-    for member in newest.members:
-        status = statuses.get(NodeId(member.node), NodeError("not in this configuration"))
+    for name in ("node", "address", "part", "slots", "up", ""):
+        table.add_column(name, justify="left" if name in ("address", "part", "") else "right")
+    members = {NodeId(member.node): member for member in newest.members}
+    for node in sorted({*members, *learners}):
+        member, status = members.get(node), statuses.get(node, NodeError("not in this configuration"))
+        address = str(config.node(node).address) if member is None else member.address
         if isinstance(status, NodeError):
-            table.add_row(str(member.node), member.address, "", "", str(status))
-        else:
-            is_there = status.epoch == newest.epoch and status.identity == member.identity
-            word = status.not_ready or status.role if is_there else "is no member with its present data directory"
-            table.add_row(str(member.node), member.address, f"{status.applied + 1:,}", duration(status.uptime_s), word)
+            table.add_row(str(node), address, "vote", "", "", str(status))
+            continue
+        part, applied, word = "vote", status.applied, status.not_ready or status.role
+        if status.learner is not None:
+            part, applied, word = "learner", status.learner.applied, f"{_progress(status.learner)}; is no member yet"
+        elif member is None or status.epoch != newest.epoch or status.identity != member.identity:
+            part, word = "none", "is no member with its present data directory"
+        table.add_row(str(node), address, part, f"{applied + 1:,}", duration(status.uptime_s), word)
     console = Console(markup=False, highlight=False)
     may_fail = (len(newest.members) - 1) // 2
     size = len(newest.members)
@@ -174,7 +184,47 @@ def _set(settings: Settings, config: Config, statuses: Statuses, wait: float, no
             f"of the new members only {', '.join(map(str, staying)) or 'none'} run and have the data: if one of them "
             "fails, the cluster stops. Change fewer members at once. Nothing was changed"
         )
-    _change(config, settings, newest, wanted, len(up), time.monotonic() + wait, newest.format)
+    deadline = time.monotonic() + wait
+    apis = settings.apis(config)
+    _wait_for_learners({node: apis[node] for node in up if node not in staying}, deadline)
+    _take_snapshots({NodeId(node): apis[NodeId(node)] for node in staying}, (time.monotonic() + deadline) / 2)
+    _change(config, settings, newest, wanted, len(up), deadline, newest.format)
+
+
+def _wait_for_learners(apis: dict[NodeId, NodeApi], deadline: float) -> None:
+    """Until the new nodes have caught up, without a vote."""
+    while True:
+        behind = [
+            f"node {node}: {status if isinstance(status, NodeError) else _progress(status.learner)}"
+            for node, status in all_statuses(apis).items()
+            if isinstance(status, NodeError) or (status.learner is not None and not status.learner.is_caught_up)
+        ]
+        if not behind:
+            return
+        if time.monotonic() >= deadline:
+            fail(f"{'; '.join(behind)}. Nothing was changed; type it again, or with a longer --wait", EXIT_UNKNOWN)
+        time.sleep(LOOK_S)
+
+
+def _progress(learner: LearnerStatus | None) -> str:
+    if learner is not None and learner.is_caught_up:
+        return "has caught up"
+    return (learner and learner.trouble) or "catches up"
+
+
+def _take_snapshots(apis: dict[NodeId, NodeApi], deadline: float) -> None:
+    """From a recent snapshot a member gets to the next epoch in one short write. It gets there without one, too."""
+    slots = {}
+    for node, api in apis.items():
+        with suppress(NodeError):
+            slots[node] = api.order("snapshot", {})["slot"]
+    while slots and time.monotonic() < deadline:
+        time.sleep(LOOK_S)
+        for node, status in all_statuses({node: apis[node] for node in slots}).items():
+            is_able = isinstance(status, NodeStatus) and status.ready and status.disk.state == "good"
+            taken = status.snapshot.slot if isinstance(status, NodeStatus) and status.snapshot else NO_SLOT
+            if not is_able or taken >= slots[node]:
+                del slots[node]
 
 
 def _change(

@@ -1,0 +1,42 @@
+"""Members change in a cluster of real processes."""
+
+import json
+from pathlib import Path
+
+import pytest
+from cluster_tools import succeed
+
+from paxos_twisted.lab.local import upkeep
+from paxos_twisted.lab.local.cluster import LocalCluster
+from paxos_twisted.observe.node_api import NodeStatus
+from paxos_twisted.types import NodeId
+
+pytestmark = pytest.mark.integration
+
+ONE, THREE = NodeId(1), NodeId(3)
+
+
+def test_a_new_node_learns_first_and_a_removed_one_sends_clients_on(tmp_path: Path) -> None:
+    with LocalCluster.create(tmp_path) as cluster:
+        env = {"PAXOS_CONFIG": str(cluster.config.path)}
+
+        def has_learned() -> bool:
+            seen = {node: status for node, status in cluster.statuses().items() if isinstance(status, NodeStatus)}
+            learner = seen[THREE].learner if THREE in seen else None
+            most = max((status.applied for status in seen.values()), default=-1)
+            return learner is not None and learner.is_caught_up and learner.applied == most >= 0
+
+        upkeep.empty(cluster, THREE)
+        cluster.start()
+        for _ in range(2):  # it fetches the state, and then follows the log
+            succeed("bankclient", "deposit", 17, 100, env=env)
+            cluster.until(has_learned, 60, "node 3 does not learn")
+        rows = [line.split() for line in succeed("paxosctl", "members", env=env).splitlines()[-3:]]
+        assert [row[2] for row in rows] == ["vote", "vote", "learner"]
+
+        upkeep.join(cluster)
+        told = json.loads(upkeep.paxosctl(cluster.config.path, "--output", "json", "members", "remove", 1, 2))
+        assert ([member["node"] for member in told["members"]], told["learners"]) == ([3], {})
+        only_old = ["--nodes", cluster.config.node(ONE).address, "--cluster", "local"]
+        identity = ["--identity", cluster.config.certs / "operator.crt"]
+        assert succeed("bankclient", *only_old, *identity, "balance", 17) == "account 17: balance 200\n"
