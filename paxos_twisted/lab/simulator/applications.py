@@ -3,13 +3,34 @@
 from collections.abc import Callable
 from typing import Any, Final
 
+import msgspec
+
+from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp, BankResult
 from paxos_twisted.apps.kv.state_machine import CompareAndSet, KeyValueStore, KvOp, KvResult, Put
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.apps.rules import Rules
 from paxos_twisted.apps.users import Habits
 from paxos_twisted.core.application import Application
+from paxos_twisted.formats import NEWEST
 
 ON_PURPOSE: Final = "a mistake on purpose"
+
+NEXT: Final = NEWEST + 1
+"""The format of the version that simulated machines may pretend to run."""
+
+
+class NextBank(Bank):
+    """The bank of that version: in the new format a deposit adds one more than was paid in."""
+
+    def apply(self, op: BankOp, client: int) -> BankResult:
+        """As the format says."""
+        if self.format >= NEXT and op.kind == DEPOSIT:
+            op = msgspec.structs.replace(op, amount=op.amount + 1)
+        return super().apply(op, client)
+
+    def apply_series(self, ops: Any, client: int) -> list[Any]:
+        """The same."""
+        return (Application if self.format >= NEXT else Bank).apply_series(self, ops, client)
 
 
 class BrittleStore(KeyValueStore):
@@ -37,8 +58,10 @@ class Workload:
         self._is_brittle = is_brittle and name == KeyValueStore.name
         self.draw: Callable[[Callable[[], float], Habits, int], Any] = self._app.users().draw
 
-    def application(self) -> Application:
-        """A new replica's."""
+    def application(self, version: int = NEWEST) -> Application:
+        """A new replica's. `version`: the newest format that its program knows."""
+        if version >= NEXT and self.name == Bank.name:
+            return NextBank()
         return BrittleStore() if self._is_brittle else self._app.state_machine()
 
     def checker(self) -> Rules[Any, Any]:

@@ -22,7 +22,7 @@ from paxos_twisted.core.records import Bridge, Record
 from paxos_twisted.core.standing import Standing
 from paxos_twisted.core.table import Parts
 from paxos_twisted.identity import USER, Who
-from paxos_twisted.lab.simulator.applications import Habits, Workload
+from paxos_twisted.lab.simulator.applications import NEXT, Habits, Workload
 from paxos_twisted.lab.simulator.disk import AMPLE, SimDisk
 from paxos_twisted.lab.simulator.invariants import Violation
 from paxos_twisted.lab.simulator.model import Model
@@ -91,7 +91,7 @@ class Cluster:
         self.clock = VirtualClock(self.scheduler)
         """What the programs of users take for their reactor."""
         sample = self.workload.application()
-        self.model = Model(self.workload.application())
+        self.model = Model(self.workload.application(NEXT))
         self.invariants = self.subject.invariants(self.ids, self.model, sample, self.settings)
         """Those of the newest epoch."""
         self.epochs = [self.invariants]
@@ -483,9 +483,10 @@ class Cluster:
         if records and type(bridge := records[-1]) is Bridge:
             self.entered(node, bridge.standing, bridge.standing.begins)
 
-    def set_members(self, members: Sequence[NodeId]) -> None:
-        """As `paxosctl members set`: let the data directories be members that these nodes have now. Asked again until
-        it is decided."""
+    def set_members(self, members: Sequence[NodeId], format_no: int = 0) -> None:
+        """As `paxosctl members set`: let the data directories be members that these nodes have now; with a format, as
+        `upgrade`. Asked again until it is decided."""
+        format_no = format_no or self.model.application.format
         epoch = len(self.epochs) - 1
         seats = tuple(Seat(node, self.addresses[node], "", self.disk(node).identity) for node in members)
 
@@ -494,14 +495,22 @@ class Cluster:
                 return
             for machine in self.nodes.values():
                 is_there = machine.driver is not None and machine.epoch == epoch and not machine.is_frozen
-                if is_there and machine.engine is not None and machine.engine.takes_commands:
+                is_able = machine.engine is not None and machine.engine.takes_commands and format_no <= machine.version
+                if is_there and is_able:
                     self.tell(machine.node, f"is asked to make {listed(members)} the members")
-                    machine.ask(lambda driver: driver.seal(seats))
+                    machine.ask(lambda driver: driver.seal(seats, format_no))
                     break
             self.scheduler.after(200, ask)
 
         self.note(lambda: f"the members shall be {seats!r}")
         ask()
+
+    def change_version(self, node: NodeId, version: int) -> None:
+        """The program of a machine is replaced by one whose newest format this is."""
+        self.kill(node)
+        self.tell(node, "gets the next version" if version == NEXT else "goes back to the version before")
+        self.nodes[node].version = version
+        self.restart(node)
 
     def change_users(self, kind: Any, name: str, rights: tuple[str, ...] = (), bytes_max: int = 0) -> None:
         """As `paxosctl users`: ordered again until somebody says that it is done."""
@@ -539,6 +548,7 @@ class Cluster:
             self.epochs.append(after)
             self.invariants = after
             self.seals.append(seal)
+            self.model.application.format = seal.format
             for node in self.ids:
                 if node not in members:
                     self.banned.add(node)

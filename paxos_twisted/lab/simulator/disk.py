@@ -18,6 +18,7 @@ import msgspec
 from paxos_twisted.core.engine import DiskState
 from paxos_twisted.core.records import LogRecord, Record
 from paxos_twisted.core.standing import Standing
+from paxos_twisted.formats import NEWEST
 from paxos_twisted.lab.simulator.scheduler import Scheduler
 from paxos_twisted.limits import LIMITS, Limits
 from paxos_twisted.storage.directory import FirstState
@@ -48,6 +49,7 @@ class Image(msgspec.Struct):
     pieces: dict[tuple[Slot, int], tuple[bytes, int]]
     standing: bytes | None = None
     bridge: bytes | None = None
+    format: int = NEWEST
 
     def copy(self) -> "Image":
         """A copy that does not change with the original."""
@@ -129,6 +131,11 @@ class SimDisk:
         return "" if self.image is None else self.image.identity
 
     @property
+    def format_no(self) -> int:
+        """The same."""
+        return NEWEST if self.image is None else self.image.format
+
+    @property
     def is_busy(self) -> bool:
         """A commit is under way."""
         return self._running is not None
@@ -153,6 +160,7 @@ class SimDisk:
         self.restore(Image(self.image.identity, {}, seal.seal_last(last), taken, pieces))
         placed = msgspec.structs.replace(standing, place=standing.place or self.place)
         self.image.standing = seal.seal_standing(placed)
+        self.image.format = NEWEST if first is None else first.format
 
     def open(self, owner: Owner) -> Recovered:
         """Judge what is there, as a start-up does, and take writes from `owner` from now on.

@@ -6,6 +6,8 @@ from functools import partial
 
 import msgspec
 
+from paxos_twisted.formats import NEWEST
+from paxos_twisted.lab.simulator.applications import NEXT
 from paxos_twisted.lab.simulator.cluster import Cluster
 from paxos_twisted.lab.simulator.disk import AMPLE, Image
 from paxos_twisted.lab.simulator.invariants import Violation
@@ -51,6 +53,8 @@ class Mix(msgspec.Struct, frozen=True, kw_only=True):
     """Two nodes get each other's disk, until somebody notices."""
     members: float = 0.5
     """A node whose disk was lost is let in again; another one is sent away, or comes back."""
+    versions: float = 0.0
+    """A machine gets the next version, or goes back. When all members run it, what is new is switched on."""
 
     def drawn(self, rng: random.Random, own: random.Random) -> "Mix":
         """A mix in which each fault is switched on or off, so that runs differ in kind and not only in order.
@@ -58,7 +62,7 @@ class Mix(msgspec.Struct, frozen=True, kw_only=True):
         The last ones are drawn from a source of their `own`: whatever else a seed means does not depend on them.
         """
         sources = {
-            name: own if name in ("old_disk", "foreign_disk", "swapped_disks", "members") else rng
+            name: own if name in ("old_disk", "foreign_disk", "swapped_disks", "members", "versions") else rng
             for name in self.__struct_fields__
         }
         return msgspec.structs.replace(
@@ -108,6 +112,7 @@ class Nemesis:
             "swapped_disks": self._swapped_disks,
             "members": self._members,
             "rot": self._rot,
+            "versions": self._versions,
         }
         self._actions = [(getattr(mix, name), action) for name, action in actions.items() if getattr(mix, name)]
         self._total = sum(weight for weight, _ in self._actions)
@@ -429,6 +434,16 @@ class Nemesis:
         healthy = [node for node in members if node in cluster.live()]
         if len(healthy) > len(members) // 2:
             cluster.set_members(members)
+
+    def _versions(self) -> None:
+        cluster = self.cluster
+        old = [node for node in cluster.members if cluster.nodes[node].version < NEXT]
+        if not old and len(cluster.live()) == len(cluster.members) and cluster.model.application.format < NEXT:
+            cluster.set_members(cluster.members, NEXT)
+        if self._rng.random() < 0.2:  # also while that is under way
+            cluster.change_version(self._node(), NEWEST)
+        elif old:
+            cluster.change_version(self._rng.choice(old), NEXT)
 
     def _swapped_disks(self) -> None:
         cluster = self.cluster

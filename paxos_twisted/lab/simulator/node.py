@@ -13,8 +13,9 @@ from paxos_twisted.core.engine import DiskState, Engine, LinkState, LogDamaged
 from paxos_twisted.core.events import ApplicationFailed, Event, PeerRefused, Shut
 from paxos_twisted.core.records import SnapshotTaken
 from paxos_twisted.core.registry import ENGINES
-from paxos_twisted.core.replicated import Assembly, Picture, ReplicatedState, digest_of
+from paxos_twisted.core.replicated import Assembly, Picture, ReplicatedState
 from paxos_twisted.core.standing import Introduction, Standing, gone, standing_in
+from paxos_twisted.formats import NEWEST
 from paxos_twisted.lab.simulator.applications import ON_PURPOSE
 from paxos_twisted.lab.simulator.disk import SimDisk
 from paxos_twisted.lab.simulator.invariants import AnyCommand, Invariants, Violation
@@ -119,10 +120,6 @@ LOOK_TICKS = 5
 """A node that may not take part looks this often whether the members have changed."""
 
 
-def _first(slot: Slot, pieces: list[bytes]) -> FirstState:
-    return FirstState(SnapshotTaken(slot, len(pieces), digest_of(slot, pieces)), pieces)
-
-
 class SimNode:
     """A machine. `driver` is the process, or None while there is none."""
 
@@ -142,6 +139,8 @@ class SimNode:
         """Why the last start was refused; "" when it was not."""
         self.stopped = ""
         """Why the process ended itself; "" when it did not."""
+        self.version = NEWEST
+        """The newest format that the program knows that is started here."""
         self.rate = 1.0
         """Milliseconds of this machine's clock in one of ours."""
         self.wall_skew_ms = 0
@@ -183,6 +182,7 @@ class SimNode:
         self.is_frozen = False
         self.stopped = ""
         cluster = self._cluster
+        self.version = max(self.version, self.disk.format_no)  # an older one refuses, and names the one to use
         try:
             standing = self.disk.standing()
             self.epoch, self.seats, self.is_in_other_epoch = standing.epoch, standing.seats, False
@@ -248,7 +248,7 @@ class SimNode:
         """State and engine, from what is on the disk."""
         cluster = self._cluster
         self.invariants.on_started(self.node, self.incarnation + 1)
-        application = cluster.workload.application()
+        application = self._application()
         kind = ENGINES[cluster.subject.name]
         state = WatchedState(
             self.node,
@@ -261,7 +261,7 @@ class SimNode:
         if recovered.bridge is None:
             recovered.fill(state)
         else:  # the evidence of this epoch knows nothing before its beginning: it is shown where the bridge leads
-            other = cluster.workload.application()
+            other = self._application()
             plain = ReplicatedState(other, cluster.session_expiry, is_ordered=kind.is_ordered, limits=cluster.limits)
             recovered.fill(plain)
             first = first_state(plain)
@@ -280,6 +280,11 @@ class SimNode:
             part=state.engine_part,
         )
         return state, engine
+
+    def _application(self) -> Application:
+        application = self._cluster.workload.application(self.version)
+        application.format = self.disk.format_no
+        return application
 
     def end(self) -> None:
         """The process is gone, with everything in its memory."""
@@ -500,14 +505,23 @@ class SimNode:
         state, driver = self.state, self.driver
         assert state is not None
         assert driver is not None
-        state.pass_seal(seal)
         self._cluster.on_sealed(seal)
+        if not self._knows(seal.format):
+            return
+        state.pass_seal(seal)
         first = first_state(state)
         self.invariants.on_copied(self.node, state.applied, first.taken.digest)
         before = driver.participation.standing
         standing = standing_in(seal.epoch + 1, seal.members, self.node, before, self.disk.place)
         self.driver = None  # nobody asks this process anything more
         self._later(int(self._rng.random() * 20), self._leave_epoch, driver, standing, first)
+
+    def _knows(self, format_no: int) -> bool:
+        """Whether the program can go on in a format. If not, it ends, and the operator brings the newer one."""
+        if format_no > self.version:
+            self.driver = None
+            self._later(100, self._cluster.change_version, self.node, format_no)
+        return format_no <= self.version
 
     def _later(self, delay_ms: int, action: Callable[..., None], *given: Any) -> None:
         self._scheduler.after(delay_ms, partial(self._if_alive, self.incarnation, partial(action, *given)))
@@ -518,7 +532,7 @@ class SimNode:
 
     def _leave_epoch(self, driver: Driver, standing: Standing, first: FirstState) -> None:
         before = driver.participation.standing
-        if cross(driver, standing) is None:
+        if first.format != self.disk.format_no or cross(driver, standing) is None:
             self._enter_epoch(before, standing, first)
         else:
             then = partial(self._if_alive, self.incarnation, partial(self._enter_epoch, before, standing, None))
@@ -551,13 +565,16 @@ class SimNode:
         if driver.participation.identity not in [seat.identity for seat in seats]:
             driver.participation.leave(gone(self.node, epoch, seats))
             return
+        format_no = other.disk.format_no
+        if not self._knows(format_no):
+            return
         standing = standing_in(epoch, seats, self.node, driver.participation.standing, self.disk.place)
 
         def take(picture: Picture) -> None:
             pieces = []
             while (piece := picture.next_piece()) is not None:
                 pieces.append(piece)
-            first = _first(picture.slot, pieces)
+            first = FirstState(SnapshotTaken(picture.slot, len(pieces), picture.digest()), pieces, format_no)
             other.invariants.on_copied(other.node, picture.slot, first.taken.digest)
             delay_ms = 5 + int(self._rng.random() * 100)
             self._later(delay_ms, self._fetched, standing, first)

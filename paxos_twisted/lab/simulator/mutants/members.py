@@ -1,10 +1,11 @@
-"""Ways to change the members wrongly."""
+"""Ways to change the members, or the version, wrongly."""
 
 from collections.abc import Callable
 from typing import Any
 
 import msgspec
 
+from paxos_twisted.core.application import Application
 from paxos_twisted.core.command import Seal
 from paxos_twisted.core.epaxos import interference
 from paxos_twisted.core.replicated import ReplicatedState
@@ -217,3 +218,34 @@ def _removed_node_stays(put: Any) -> None:
 )
 def _newer_epoch_ignored(put: Any) -> None:
     put(SimNode, "_look_for_epoch", lambda self: None)
+
+
+@mutant(
+    "new-at-once",
+    "A new version goes on in the old format until a seal says otherwise.",
+    scenario="versions-change-multipaxos",
+)
+def _new_at_once(put: Any) -> None:
+    def mutated(self: SimNode) -> Application:
+        application = self._cluster.workload.application(self.version)
+        application.format = self.version
+        return application
+
+    put(SimNode, "_application", mutated)
+
+
+@mutant(
+    "old-version-goes-on",
+    "A version stops at a seal whose format it does not know.",
+    scenario="versions-change-multipaxos",
+)
+def _old_version_goes_on(put: Any) -> None:
+    start = SimNode.start
+
+    def starting(self: SimNode, *given: Any) -> bool:
+        if self.disk.image is not None:
+            self.disk.image.format = min(self.disk.format_no, self.version)
+        return start(self, *given)
+
+    put(SimNode, "_knows", lambda self, format_no: True)
+    put(SimNode, "start", starting)

@@ -5,6 +5,7 @@ from io import BytesIO
 from paxos_twisted import __version__
 from paxos_twisted.core.replicated import ReplicatedState, pieces_of
 from paxos_twisted.formats import NEWEST
+from paxos_twisted.lab.simulator.applications import NEXT
 from paxos_twisted.lab.simulator.cluster import Cluster
 from paxos_twisted.lab.simulator.nemesis import Mix, Nemesis
 from paxos_twisted.lab.simulator.scenario import LOAD, PIPELINED, Stage, scenario
@@ -50,6 +51,30 @@ def members_change_under_faults(stage: Stage) -> None:
     stage.tell(f"the members have changed {len(cluster.seals)} times")
 
 
+def versions_change_under_faults(stage: Stage) -> None:
+    """Machines get the next version, whose bank counts otherwise, and go back. Then what is new is switched on, and at
+    that very moment one of them goes back once more."""
+    cluster = stage.make(3, snapshot_every=40)
+    cluster.add_clients(3, PIPELINED)
+    mix = dict.fromkeys(Mix.__struct_fields__, 0.0) | {"versions": 4.0, "kill": 1.0, "power": 1.0, "partition": 1.0}
+    Nemesis(cluster, Mix(**mix), cluster.stream("nemesis"), 150, cluster.scheduler.now_ms + 1000)
+    cluster.run(1000)
+    cluster.heal()
+    for node in cluster.ids:
+        cluster.change_version(node, NEXT)
+    cluster.set_members(cluster.ids, NEXT)
+    for version in NEWEST, NEXT:
+        cluster.change_version(cluster.ids[1], version)
+        cluster.run(500)
+    cluster.run_until(
+        lambda: all(cluster.disk(node).format_no == NEXT for node in cluster.ids),
+        3 * cluster.liveness_ms(),
+        "all go on in the new format",
+    )
+    stage.progress(cluster, 30)
+    cluster.finish()
+
+
 def _back_up_and_restore(stage: Stage, cluster: Cluster, state: ReplicatedState) -> None:
     """A backup is read slowly while the cluster goes on. Restored elsewhere, it is the state of its first moment."""
     wanted = list(pieces_of(state))
@@ -67,11 +92,11 @@ def _back_up_and_restore(stage: Stage, cluster: Cluster, state: ReplicatedState)
 
 
 def a_life(stage: Stage) -> None:
-    """Members change and backups are restored, among all faults that there are."""
+    """Members and versions change and backups are restored, among all faults that there are."""
     cluster = stage.make(5, snapshot_every=40)
     cluster.add_clients(3, LOAD)
     until_ms = cluster.scheduler.now_ms + 3000
-    Nemesis(cluster, Mix(members=6.0), cluster.stream("nemesis"), 150, until_ms)
+    Nemesis(cluster, Mix(members=6.0, versions=6.0), cluster.stream("nemesis"), 150, until_ms)
     while cluster.scheduler.now_ms < until_ms:
         cluster.run(300)
         if (state := cluster.nodes[stage.rng.choice(cluster.members)].state) is not None:
@@ -120,4 +145,5 @@ def same_id_other_disk(stage: Stage) -> None:
 for engine in ("multipaxos", "epaxos", "primary-backup"):
     scenario(33, f"lost-disk-replaced-{engine}", "AGR, DUR", engine=engine)(a_lost_disk_is_replaced)
     scenario(34, f"members-change-{engine}", "AGR, DUR", engine=engine)(members_change_under_faults)
+    scenario(34, f"versions-change-{engine}", "AGR, DUR, EQ", engine=engine)(versions_change_under_faults)
     scenario(34, f"a-life-{engine}", "AGR, DUR, EQ", engine=engine)(a_life)
