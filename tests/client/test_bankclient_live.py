@@ -8,7 +8,6 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -187,11 +186,10 @@ def test_a_silent_cluster_leaves_the_outcome_unknown(live: Live, tmp_path: Path)
 
 
 def test_the_wrong_cluster_is_told_at_once(live: Live, tmp_path: Path) -> None:
-    started = time.monotonic()
-    done = run(tmp_path, "balance", "17", "--cluster", "other", "--nodes", live.nodes())
+    """It does not wait for its time limit, which the test would not outlast."""
+    done = run(tmp_path, "balance", "17", "--cluster", "other", "--timeout", "1000s", "--nodes", live.nodes())
     assert done.returncode == 1
     assert "this is cluster 'local', not 'other'" in done.stderr
-    assert time.monotonic() - started < 5
 
 
 def test_cluster_file(live: Live, tmp_path: Path) -> None:

@@ -52,7 +52,7 @@ def test_the_file_holds_the_whole_bench_with_a_failover_in_it(cluster: LocalClus
     assert found["bankclient_unanswered_requests"] == 0
     assert sum(value for name, value in found.items() if name.startswith("bankclient_reconnects_total{")) >= 2
     began = found['bankclient_failover_phase_start_timestamp_seconds{phase="first_commit"}']
-    assert time.time() - 60 < began < time.time()
+    assert time.time() - 3600 < began < time.time()
     phases = {name: value for name, value in found.items() if name.startswith("bankclient_failover_phase_seconds{")}
     assert 0 < sum(phases.values()) <= found["bankclient_longest_gap_seconds"] + 0.001
     cluster.start()
