@@ -8,13 +8,17 @@ Clients stay connected meanwhile, and are told to ask again.
 """
 # mypy: disallow-untyped-calls=False
 
+import sqlite3
 import time
 from collections.abc import Callable, Coroutine, Sequence
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 import msgspec
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 
@@ -31,7 +35,7 @@ from paxos_twisted.replica.bridge import cross
 from paxos_twisted.replica.tail import Ended, Place, Tail
 from paxos_twisted.storage.archive import Passage, PassageError
 from paxos_twisted.storage.backup import Backup, BackupError
-from paxos_twisted.storage.directory import FirstState, enter_epoch, first_state
+from paxos_twisted.storage.directory import FirstState, enter_epoch, first_state, is_full
 from paxos_twisted.types import NodeId
 
 if TYPE_CHECKING:
@@ -146,12 +150,24 @@ class Epochs(Service):
     async def _start_anew(self, parts: Parts, standing: Standing, state: Callable[[], FirstState]) -> None:
         node, identity = self._node, parts.driver.participation.identity
 
-        def replace_log() -> None:
-            first = state()
-            enter_epoch(node.store.path, node.config.shared.cluster, node.node, identity, standing, first)
+        async def replace_log() -> None:
+            first = await self._in_thread(state)
+            enter = partial(enter_epoch, node.store.path, node.config.shared.cluster, node.node, identity)
+            is_told = False
+            while True:
+                try:
+                    await self._in_thread(partial(enter, standing, first))
+                    break
+                except (OSError, sqlite3.Error) as error:
+                    if not is_full(error) or node.is_stopping:
+                        raise
+                if not is_told:
+                    is_told = True
+                    log.warn("the disk is full: the next epoch begins here when there is room for a copy of the state")
+                await deferLater(cast(IReactorTime, node.reactor), LOOK_S)
             node.application.format = first.format
 
-        await node.start_anew(standing, lambda: self._in_thread(replace_log))
+        await node.start_anew(standing, lambda: Deferred.fromCoroutine(replace_log()))
 
     def _in_thread(self, function: Callable[[], Any]) -> "Deferred[Any]":
         reactor: Any = self._node.reactor

@@ -169,7 +169,7 @@ class NodeService(MultiService):
         self._tune = tune
         self._extras = extras
         self._on_failure = on_failure
-        self._is_stopping = False
+        self.is_stopping = False
         self._is_opening = False
         self._is_open = False
         self._started = reactor.seconds()
@@ -239,7 +239,7 @@ class NodeService(MultiService):
     def _on_recovered(self, future: "Future[Recovered]") -> None:
         error = future.exception()
         self._is_open = error is None
-        if not (self._is_stopping or self.failure):
+        if not (self.is_stopping or self.failure):
             if error is not None:
                 self.fail(f"the storage cannot be used: {error}", None)
             else:
@@ -328,13 +328,13 @@ class NodeService(MultiService):
         self._last_write = driver.writes.last_no, Deferred()
         self.store.hand_over()
         await self._last_write[1]
-        if not (self._is_stopping or self.failure):
+        if not (self.is_stopping or self.failure):
             self.config = _with_members(self._written, self.node, standing)
             self._join(bridged(driver.participation.identity, self.store.durable_seq, standing))
 
     async def start_anew(self, standing: Standing, replace_log: "Callable[[], Deferred[None]]") -> None:
         """Close the log, have it replaced by one that says `standing`, and go on with that."""
-        if self._is_stopping:
+        if self.is_stopping:
             return
         self._recovered = Deferred()
         try:
@@ -426,7 +426,7 @@ class NodeService(MultiService):
 
     def stopService(self) -> "Deferred[None]":
         """Stop taking requests, hand leadership over, write what is on its way, close. Fires when all is done."""
-        self._is_stopping = True
+        self.is_stopping = True
         return Deferred.fromCoroutine(self._stop())
 
     async def _stop(self) -> None:
@@ -505,7 +505,7 @@ class NodeService(MultiService):
 
     def ready(self) -> str | None:
         """Why the node does not serve, or None."""
-        return self.failure or ("the node stops" if self._is_stopping else not_ready(self.parts))
+        return self.failure or ("the node stops" if self.is_stopping else not_ready(self.parts))
 
     def status(self) -> Any:
         """The JSON of /status, or a Deferred of it."""

@@ -108,8 +108,8 @@ def enter_epoch(path: Path, cluster: str, node: NodeId, identity: str, standing:
     lock = Lock(path)
     try:
         seal = Seal(cluster, node, identity, first.format)
-        for left in path.glob(f"{DATABASE}.new*"):
-            left.unlink()
+        _tidy(path)
+        (path / BALLAST).unlink(missing_ok=True)  # its space may be needed now; the store takes it again
         unfinished = path / f"{DATABASE}.new"
         database.create(unfinished, seal_about(seal.about), seal.seal_last(Last()))
         database.begin_with(unfinished, seal, first.taken, first.pieces)
@@ -121,7 +121,15 @@ def enter_epoch(path: Path, cluster: str, node: NodeId, identity: str, standing:
         unfinished.rename(path / DATABASE)
         sync_directory(path)
     finally:
+        with suppress(OSError):
+            _tidy(path)
         lock.release()
+
+
+def _tidy(path: Path) -> None:
+    """Remove a new log that was not finished."""
+    for left in path.glob(f"{DATABASE}.new*"):
+        left.unlink()
 
 
 def standing_of(path: Path) -> Standing:

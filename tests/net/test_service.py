@@ -1,5 +1,6 @@
 """Whole nodes in one process, on real sockets and real disks: they start, serve, stop, restart and fail as promised."""
 
+import errno
 import shutil
 import socket
 from collections.abc import Callable, Iterator
@@ -512,6 +513,37 @@ def test_a_disk_that_fails_between_two_epochs_stops_the_node(cluster: Cluster, m
     cluster.nodes[leader].inputs.call(cluster.nodes[leader].inputs.driver.seal, ())
     cluster.pump(lambda: leader in cluster.failures)
     assert cluster.failures[leader] == "the disk failed: broken"
+
+
+@pytest.fixture
+def threads(reactor: EPollReactor) -> Iterator[None]:
+    """A reactor that is turned by hand does not start them."""
+    reactor.getThreadPool().start()
+    yield
+    reactor.getThreadPool().stop()
+
+
+@pytest.mark.usefixtures("threads")
+def test_a_node_without_room_for_the_next_epoch_waits(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    tries: list[object] = []
+
+    def full(*about: object) -> None:
+        tries.append(about)
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    cluster.start(1, 2, 3, first_start=True)
+    cluster.until_ready()
+    monkeypatch.setattr("paxos_twisted.node.epochs.cross", lambda *_: None)
+    with monkeypatch.context() as patch:
+        patch.setattr("paxos_twisted.storage.database.begin_with", full)
+        leader = cluster.nodes[cluster.leader]
+        seat = Seat(
+            leader.node, str(leader.config.node(leader.node).address), "", leader.inputs.driver.participation.identity
+        )
+        leader.inputs.call(leader.inputs.driver.seal, (seat,))
+        cluster.pump(lambda: len(tries) > 3)
+    cluster.pump(lambda: leader.inputs.driver.state.epoch == 1 and leader.ready() is None)
+    assert not cluster.failures
 
 
 # Orders and status
