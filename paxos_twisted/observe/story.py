@@ -121,7 +121,8 @@ def _values(op: msgspec.Struct) -> Iterable[str]:
 _fields: Final = cache(msgspec.structs.fields)
 """It reads annotations each time."""
 
-_TECHNICAL: Final = frozenset({"kind", "id", "at"})
+_TECHNICAL: Final = frozenset({"kind", "id", "at", "owner"})
+"""The number of an owner is a secret, too."""
 
 
 def _clients(commands: Sequence[AnyCommand]) -> tuple[str, ...]:

@@ -435,3 +435,8 @@ def test_followers_of_a_key_hear_of_every_way_in_which_it_changes() -> None:
         known = mark_of(node.store.entries.get("a"))
         assert node.store.read_feed("a", known, 1) == (known, ())
     assert node.store.feeds_of(Get("a"), Value(None)) == ()
+
+
+def test_who_may_only_write_cannot_guess_a_value() -> None:
+    assert KeyValueStore().needs(CompareAndSet("pin", b"1234", b"1234")) == ("read pin", "write pin")
+    assert KeyValueStore().needs(CompareAndSet("pin", None, b"1234")) == ("write pin",)

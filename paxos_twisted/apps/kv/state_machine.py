@@ -298,6 +298,8 @@ class KeyValueStore(Application):
                 return [f"read {key}" for key in keys]
             case Update(then, when, otherwise):
                 return [f"read {pair.key}" for pair in when] + [f"write {pair.key}" for pair in (*then, *otherwise)]
+            case CompareAndSet(key, expected) if expected is not None:  # else one could guess what it holds
+                return (f"read {key}", f"write {key}")
             case KeepAlive() | Release():  # an owner's number is his secret
                 return ()
             case _:
