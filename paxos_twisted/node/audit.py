@@ -29,7 +29,12 @@ class Given(msgspec.Struct, frozen=True):
     address: str
     order: str
     outcome: str
-    """"done", or why not."""
+    """"done"; "unknown": it was proposed, and no decision came in time; or why it was refused."""
+
+    @property
+    def may_be_done(self) -> bool:
+        """It was not refused."""
+        return self.outcome in ("done", "unknown")
 
 
 class Audit:
@@ -53,7 +58,7 @@ class Audit:
 
     def add(self, given: Given) -> None:
         """Another order."""
-        if given.outcome != "done":
+        if not given.may_be_done:
             self.refused.append(given)
             return
         self.done.append(given)

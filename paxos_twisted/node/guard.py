@@ -14,7 +14,7 @@ from paxos_twisted.node.audit import Audit, Given
 from paxos_twisted.observe.http import LOOK, Refusal
 
 RIGHTS: Final = {
-    "watch": "observe",
+    "watch": "backup",  # it tells commands, with their data
     "audit": "observe",
     "members": "members",
     "users": "users",
@@ -29,11 +29,11 @@ RIGHTS: Final = {
 SHOWS: Final = ("watch", "audit", "archive")
 """Orders that change nothing and are given again and again: they are not written down."""
 
-UNTOLD: Final = ("key", "issued_ms")
-"""Parts of orders that are not written down: one proves who somebody is, the other tells people nothing."""
+UNTOLD: Final = ("key", "issued_ms", "caller_ms")
+"""Parts of orders that are not written down: one proves who somebody is, the others tell people nothing."""
 
 WORDS_MAX: Final = 300
-"""So many characters of an order are kept."""
+"""So many characters of an order are kept. The log has all of one that may have been carried out."""
 
 log = Logger()
 
@@ -76,13 +76,13 @@ class Guard:
         """Write an order down."""
         if order in SHOWS or (order == "users" and not about):
             return
-        shown = {name: about[name] for name in about if about[name] and name not in UNTOLD}
+        first = sorted(about, key=lambda name: name not in ("kind", "name"))  # nothing long pushes them out
+        shown = {name: about[name] for name in first if about[name] and name not in UNTOLD}
         words = " ".join((order, *(f"{name}={msgspec.json.encode(shown[name]).decode()}" for name in shown)))
         name = token.partition(":")[0] if who is GUEST and token else str(who or "anybody").removeprefix("user ")
-        words, name = visible(words)[:WORDS_MAX], visible(name)[:64]
-        given = Given(time.time_ns() // 1_000_000, name, address, words, visible(outcome)[:WORDS_MAX])
-        is_done = outcome == "done"
+        words, name = visible(words), visible(name)[:64]
+        short = words if len(words) <= WORDS_MAX else f"{words[: WORDS_MAX - 1]}…"
+        given = Given(time.time_ns() // 1_000_000, name, address, short, visible(outcome)[:WORDS_MAX])
         self.audit.add(given)
-        log.info(
-            "{user} at {address} has ordered {order}: {outcome}", is_record=is_done, **msgspec.structs.asdict(given)
-        )
+        fields = msgspec.structs.asdict(given) | {"order": words if given.may_be_done else short}
+        log.info("{user} at {address} has ordered {order}: {outcome}", is_record=given.may_be_done, **fields)

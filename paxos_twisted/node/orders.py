@@ -36,7 +36,7 @@ from paxos_twisted.node.audit import Audit
 from paxos_twisted.node.guard import RIGHTS, Guard
 from paxos_twisted.node.watch import Watch
 from paxos_twisted.observe.happenings import Happenings
-from paxos_twisted.observe.http import Action, Refusal, Reply
+from paxos_twisted.observe.http import Action, Refusal, Reply, Undecided
 from paxos_twisted.observe.lines import Story
 from paxos_twisted.observe.node_api import MemberStatus
 from paxos_twisted.observe.stream import Stream
@@ -178,6 +178,9 @@ class Orders:
             )
         if not driver.engine.takes_commands:
             raise Refusal(f"node {driver.node} takes no commands{_whoever(driver.leader)}")
+        for seat in seats:
+            if driver.state.users.called(f"node-{seat.node}") and seat.node not in driver.addresses:
+                raise ValueError(f"node {seat.node} was logged out, and its old key would fit again; take another id")
         self._inputs.call(driver.seal, seats, format_no)
         return {"epoch": epoch + 1}
 
@@ -200,7 +203,10 @@ class Orders:
         Raises:
             FaultError: the rules make no sense.
         """
-        links = self._running({}).links
+        parts = self._running({})
+        if not parts.driver.participation.standing.founders:
+            raise Refusal(f"node {parts.driver.node} is no member yet, so it does not know who may order that")
+        links = parts.links
         kinds = [kind.__name__ for kind in links.kinds]
         seed, rules = read_request(order, links.local.members, kinds)
         links.set_faults(FaultLayer(rules, random.Random(seed), links.now_ms()) if rules else None)
@@ -259,7 +265,7 @@ class Orders:
 
         def give_up(*_: object) -> NoReturn:
             users.waiting.pop(change.word, None)
-            raise Refusal(f"node {driver.node} cannot tell whether this was decided; ask again", 503)
+            raise Undecided(f"node {driver.node} cannot tell whether this was decided; ask again", 503)
 
         def tell(outcome: Outcome) -> dict[str, Any]:
             if outcome != "done":

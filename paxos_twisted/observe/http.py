@@ -53,6 +53,10 @@ class Refusal(Exception):
         self.code = code
 
 
+class Undecided(Refusal):
+    """An order was proposed, and may still take effect."""
+
+
 Action = Callable[[dict[str, Any]], Any]
 """Does what POST /admin/<name> asks for, with the JSON object of the body ({} for an empty one). Returns what can be
 shown as JSON, a Reply, or a Deferred of one. ValueError: the body makes no sense (400). `Refusal`: not now."""
@@ -469,7 +473,9 @@ class _Order:
 
         def refused(error: BaseException) -> Reply:
             code = error.code if isinstance(error, Refusal) else 400
-            if code < 409:  # else it may be given again, or to another node
+            if isinstance(error, Undecided):
+                note("unknown")
+            elif code < 409:  # else it may be given again, or to another node
                 note(str(error))
             return sentence(code, str(error))
 

@@ -19,6 +19,7 @@ from cluster_tools import run, succeed
 from paxos_twisted.authority import issue
 from paxos_twisted.config.certificates import make_certificates
 from paxos_twisted.core.users import digest_of
+from paxos_twisted.formats import NEWEST
 from paxos_twisted.identity import DAY_S, Identity, with_token
 from paxos_twisted.lab.local.cluster import LocalCluster
 from paxos_twisted.observe.logs import BURST
@@ -168,6 +169,12 @@ def test_a_user_may_do_what_the_operator_allows(cluster: LocalCluster) -> None:
     pay = "bankclient", "-c", cluster.config_path, "deposit", 18, 5
     assert run(*pay, env=with_token).stdout == "account 18: balance 5\n"
     assert "it needs the right 'backup'" in run(*order, env=with_token).stdout
+    ctl("users", "add", "ann", *(f"--may=account {number}" for number in range(1000, 1030)), "--may=observe")
+    logs = [cluster.log(node) for node in cluster.members]
+    cluster.until(lambda: any('1029","observe"' in log.read_text() for log in logs), 30, "the order is cut short")
+    node = cluster.config.node(cluster.leader())
+    with pytest.raises(NodeRefused, match="it needs the right 'backup'"):
+        NodeApi(node.id, node.http, 30, Identity(cluster.config.certs / "ann.crt")).order("watch", {})
     ctl("users", "log-out", "ann")
     assert "this certificate of ann was taken back" in ann("deposit", 18, 5)
     assert "this is no password or token of ann" in run(*pay, env=with_token).stderr
@@ -185,7 +192,14 @@ def test_the_certificate_of_a_node_that_is_no_member_is_taken_back(cluster: Loca
     for words in users, ("bankclient", "-c", cluster.config_path, "withdraw", 17, 1):
         assert "this certificate of node 4 was taken back" in run(*words, env=thief).stderr
     issue(cluster.config.certs, "local", {4: []}, anew=True)
-    assert run(*users, env=thief).returncode == 0, "the number may be used again"
+    assert run(*users, env=thief).returncode == 0, "a later certificate counts"
+    order = {
+        "epoch": 0,
+        "format": NEWEST,
+        "members": [{"node": 4, "address": "127.0.0.1:1", "http": "", "identity": ""}],
+    }
+    with pytest.raises(NodeRefused, match="node 4 was logged out"):  # peers look at the name in a certificate only
+        cluster.apis[cluster.leader()].order("members", order)
 
 
 def test_a_certificate_from_a_clock_that_was_ahead_is_taken_back(cluster: LocalCluster, tmp_path: Path) -> None:

@@ -24,3 +24,10 @@ def test_a_file_that_cannot_be_read_or_written_stops_nothing(tmp_path: Path) -> 
         audit = Audit(folder)
         give(audit, 1)
         assert len(audit.done) == 1
+
+
+def test_an_order_that_may_still_be_decided_is_kept_too(tmp_path: Path) -> None:
+    audit = Audit(tmp_path)
+    audit.add(Given(0, "ann", "::1", "users", "unknown"))
+    give(audit, 1)
+    assert [given.outcome for given in Audit(tmp_path).done] == ["unknown", "done"]
