@@ -71,6 +71,9 @@ class OneCluster:
             return
         number, mood = line.split()
         port = self.ports[int(number) - 1]
+        if mood.isdigit():  # "1 500": it answers 500 requests in all, and then no more
+            port.requests_max = int(mood)
+            return
         if mood == "lead" and self.leader is not None:
             self.leader.mood = "follow"
         port.set_mood(mood)
@@ -94,6 +97,7 @@ class OnePort:
         self.cluster = cluster
         self.node = NodeId(index + 1)
         self.mood = "lead" if index == 0 else "follow"
+        self.requests_max = sys.maxsize
         self.connections: set[OneConnection] = set()
         self.factory = Factory.forProtocol(lambda: OneConnection(self))
         self.factory.noisy = False
@@ -169,6 +173,8 @@ class OneConnection(Protocol):
         cluster, mood = self.port.cluster, self.port.mood
         if mood in {"follow", "lost"}:
             return [self.elsewhere(command.client, command.seq)]
+        if cluster.requests >= self.port.requests_max:
+            return []
         cluster.requests += 1
         (result,) = cluster.state.apply(cluster.state.applied + 1, [command])
         if mood == "forgetful":

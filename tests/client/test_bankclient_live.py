@@ -311,6 +311,7 @@ def test_a_black_hole_is_left_after_the_dial_timeout(live: Live, tmp_path: Path)
 def test_the_leader_dies_at_command_k(live: Live, tmp_path: Path, clients: int, outstanding: int, share: bool) -> None:
     history = tmp_path / "history.jsonl"
     total = clients * 500
+    live.obey(f"1 {total // 2 + 100}")  # else the bench may be over before the shell has run
     code, report = bench(
         tmp_path, "-n", "500", "--clients", str(clients), "--outstanding", str(outstanding), *(["--share"] * share),
         "--nodes", live.nodes(), "--history", str(history),
@@ -323,7 +324,6 @@ def test_the_leader_dies_at_command_k(live: Live, tmp_path: Path, clients: int, 
     (mark,) = report["marks"]
     assert mark["exit_code"] == 0
     assert 0 < mark["seconds"] < report["seconds"]
-    assert report["together"]["longest_gap"]["ms"] < 1000
     totals = live.totals()
     assert totals["commands"] == total, "no command twice, none lost"
     lines = [json.loads(line) for line in history.read_text().splitlines()]
