@@ -22,7 +22,10 @@ DATES = {
     ("paxos_twisted/node/orders.py", "time.time_ns"): "when a backup was taken, and when certificates were taken back",
     ("paxos_twisted/node/guard.py", "time.time_ns"): "when an order was given",
     ("paxos_twisted/ctl/user_commands.py", "time.gmtime"): "the same, for people",
-    ("paxos_twisted/ctl/user_commands.py", "time.time"): "when a token ends",
+    (
+        "paxos_twisted/ctl/user_commands.py",
+        "time.time",
+    ): "when a token ends; what date it is where certificates are made",
     ("paxos_twisted/net/log_in.py", "time.time"): "whether it has ended",
     ("paxos_twisted/node/assemble.py", "time.time_ns"): "dates for applications that have any",
     ("paxos_twisted/authority.py", "time.time_ns"): "when certificates begin and end",

@@ -97,7 +97,7 @@ def users(
             order["bytes_max"] = (mib or 0) * 2**20
         elif action in ("log-out", "remove"):
             order["issued_ms"] = dates_of(config.certs, name)[-DATES_MAX:]
-            order["caller_ms"] = time.time_ns() // 1_000_000
+            order["caller_ms"] = int(time.time() * 1000)
         _order(list(apis.values()), order | ({"key": digest_of(token)} if token else {}))
         if action == "token":
             click.echo(token)

@@ -80,11 +80,11 @@ def test_it_may_be_a_folder_with_a_file_for_each_part(
 def test_an_entry_point_names_a_module_inside_a_package(
     counter: App, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for folder in ("shop", "shop-1.dist-info"):
+    for folder in ("tallies", "tallies-1.dist-info"):
         (tmp_path / folder).mkdir()
-    shutil.copy(counter.place, tmp_path / "shop" / "counting.py")
-    (tmp_path / "shop-1.dist-info" / "METADATA").write_text("Name: shop\n")
-    (tmp_path / "shop-1.dist-info" / "entry_points.txt").write_text(f"[{ENTRY_POINTS}]\ntally = shop.counting\n")
+    shutil.copy(counter.place, tmp_path / "tallies" / "counting.py")
+    (tmp_path / "tallies-1.dist-info" / "METADATA").write_text("Name: tallies\n")
+    (tmp_path / "tallies-1.dist-info" / "entry_points.txt").write_text(f"[{ENTRY_POINTS}]\ntally = tallies.counting\n")
     monkeypatch.syspath_prepend(tmp_path)
     app = find("tally")
     assert app is APPLICATIONS.pop("tally")

@@ -34,9 +34,7 @@ def test_a_mistake_is_found_and_told(right: str, wrong: str, tmp_path: Path, mon
     assert right in ACCEPTOR
     done = paxossim(tmp_path, ACCEPTOR.replace(right, wrong))
     assert done.exit_code == 3, done.output
-    assert re.search(r"(Prepare|Promise): .*\n\n✗ (Node \d promises|The durable round) ", done.output, re.DOTALL), (
-        done.output
-    )
+    assert re.search(r"(Prepare|Promise): .*\n\n✗ Node \d (promises|forgets) ", done.output, re.DOTALL), done.output
     again = re.search(r"paxossim --with \S+ (replay \d+) --trace", done.output)
     assert again
     assert paxossim(tmp_path, ACCEPTOR.replace(right, wrong), *again[1].split()).exit_code == 3
