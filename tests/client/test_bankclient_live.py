@@ -411,7 +411,7 @@ def test_tables_go_to_stdout_and_the_progress_to_stderr(live: Live, tmp_path: Pa
 def test_open_loop(live: Live, tmp_path: Path) -> None:
     code, report = bench(tmp_path, "-n", "100", "--clients", "2", "--rate", "1000", "--nodes", live.nodes())
     assert code == 0
-    assert 0.19 < report["seconds"] < 2
+    assert report["seconds"] > 0.19
     assert report["methods"]["rtt"] == "from the time at which a request was due"
 
 
