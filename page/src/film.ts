@@ -52,6 +52,7 @@ export interface Message {
 export const CLIENT = 100;
 const STRIDE = 1000; // a round belongs to the node round % STRIDE
 const NOWHERE: State = { t: 0, role: "down", leader: 0, rnd: -1 };
+const UNKNOWN: State = { ...NOWHERE, role: "unknown" }; // a real node of which nobody has told anything
 const LOOKED_AT = 400; // votes, to find one for a slot
 const EVENTS_KEPT = 300; // of a live film
 export const STAYS_MS = 3_000; // a client of a live film that asks for nothing more is still shown for so long
@@ -88,6 +89,7 @@ export class Film {
   private readonly byClient: Call[][] = [];
   private readonly states = new Map<number, State[]>(); // whenever a node takes another role
   private readonly reached = new Map<number, { t: number; adu: number }[]>();
+  private readonly links = new Map<string, { t: number; hears: boolean }[]>(); // "node peer", only of real clusters
 
   constructor(readonly file: FilmFile) {
     const m = file.messages;
@@ -133,6 +135,12 @@ export class Film {
     if (reached[last(reached, t)]?.adu !== adu) put(reached, { t, adu });
   }
 
+  /** A node no longer hears a peer, or hears it again. */
+  link(node: number, peer: number, t: number, hears: boolean): void {
+    const key = `${node} ${peer}`;
+    put(this.links.get(key) ?? this.links.set(key, []).get(key)!, { t, hears });
+  }
+
   call(call: Call): void { put((this.byClient[call.client] ??= []), call); }
   skip(node: number, t: number, to: number): void { put(this.gaps, { t, to, node }); }
   happen(event: Event): void { put(this.file.events, event); }
@@ -149,7 +157,7 @@ export class Film {
     drop([this.messages, ...this.byClient], details, 0);
     drop([...this.votes.values(), ...this.reached.values()], details, 1);
     drop([this.answers], t, 0);
-    drop(this.states.values(), t, 1);
+    drop([...this.states.values(), ...this.links.values()], t, 1);
     this.file.events.splice(0, this.file.events.length - EVENTS_KEPT);
     for (const message of this.messages) if (message.cause && message.cause.t <= details) message.cause = null;
     this.file.start = Math.max(this.file.start, t);
@@ -159,7 +167,25 @@ export class Film {
 
   state(node: number, t: number): State {
     const mine = this.states.get(node)!;
-    return mine[last(mine, t)] ?? NOWHERE;
+    return mine[last(mine, t)] ?? (this.file.live ? UNKNOWN : NOWHERE);
+  }
+
+  /** False if the node has said that it does not. */
+  hears(node: number, peer: number, t: number): boolean {
+    const changes = this.links.get(`${node} ${peer}`) ?? [];
+    return changes[last(changes, t)]?.hears ?? true;
+  }
+
+  /** The other nodes that run; none if this one does not. */
+  peers(node: number, t: number): number[] {
+    const running = this.file.nodes.filter((one) => !isOut(this.state(one, t).role));
+    return running.includes(node) ? running.filter((one) => one !== node) : [];
+  }
+
+  /** It runs and hears nobody, though others run, and miss it. */
+  isCut(node: number, t: number): boolean {
+    const peers = this.peers(node, t);
+    return peers.every((peer) => !this.hears(node, peer, t)) && peers.some((peer) => !this.hears(peer, node, t));
   }
 
   adu(node: number, t: number): number {

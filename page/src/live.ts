@@ -1,7 +1,7 @@
 // A film that goes on. Each node tells what it has noted; here that becomes one film. So the page needs no node in
 // particular: it goes on when the one dies from which it came.
 import { signal } from "@preact/signals";
-import { Film, STAYS_MS, type Call, type Event, type FilmFile, type Kind, type Message } from "./film";
+import { Film, isOut, STAYS_MS, type Call, type Event, type FilmFile, type Kind, type Message } from "./film";
 
 /** See `paxos_twisted.node.tape.Reel`. */
 interface Reel {
@@ -34,7 +34,8 @@ interface Source {
   node: number; url: string;
   after: number; // µs since 1970, by its clock: the end of its last reel
   told: number; // the same in the film
-  heard: number; // when it last answered
+  since: number; // the start of its first reel, in the film. Of the time before, only others can tell
+  hasStory: boolean; // its events have begun: they may be older than its reels
   asked: number | null; // when it was asked, if it has not answered yet
   isGone: boolean; isSilent: boolean; // nobody listens there; somebody does, and does not answer
   offset: number | null; doubt: number; // its clock less ours, and how wrong that may be
@@ -49,6 +50,7 @@ const DELAY_MS = 300; // "now" is so long ago: then all nodes have told of it
 const KEPT_MS = 180_000, MESSAGES_KEPT = 60_000;
 const LOST_MS = 500; // a message that has not come by then
 const LATE_MS = 50; // one that was sent so shortly before a gap may have come in it
+const QUIET_MS = 250; // when nothing has come from a node for so long, what it has sent meanwhile will not come
 const USUAL_MS = 0.2; // on its way, where only one end is known
 const PLACES = 12;
 
@@ -66,10 +68,12 @@ export class Live {
   private readonly came = new Map<string, Message[]>(); // those that have come, but nobody has told that he sent them
   private open: [message: Message, key: string][] = []; // those that were sent, in one line
   private readonly heard = new Map<string, Message>(); // "node kind slot" -> the newest message
+  private readonly arrived = new Map<string, number>(); // "src dst" -> when the newest message came
   private readonly askers = new Map<string, { place: number; calls: Map<number, OpenCall> }>(); // and what they wait for, by seq
   private readonly places: { client: string; used: number }[] = []; // of clients on the screen
   private readonly troubled = new Map<number, string>(); // nodes, and what is wrong with them
   private readonly lost = new Map<number, number>(); // when others last lost the connection to a node
+  private rnd = -1; // the highest in which somebody has led
   private tidied = 0;
   private isClosed = false;
 
@@ -77,7 +81,7 @@ export class Live {
   constructor(file: FilmFile, ask: Ask | null = fetched) {
     this.film = new Film(file);
     this.sources = Object.entries(file.live!).map(([node, url]) => ({
-      node: Number(node), url, after: 0, told: -Infinity, heard: 0, asked: null, isGone: false, isSilent: false, offset: null, doubt: 0, answers: -1, adu: -1, clients: 0, waiting: new Set(),
+      node: Number(node), url, after: 0, told: -Infinity, since: Infinity, hasStory: false, asked: null, isGone: false, isSilent: false, offset: null, doubt: 0, answers: -1, adu: -1, clients: 0, waiting: new Set(),
     }));
     if (ask) for (const source of this.sources) void this.listen(source, ask);
   }
@@ -93,14 +97,20 @@ export class Live {
       const [ahead, told] = file.told![source.node] ?? [0, null];
       source.offset = film.date + ahead / 1000;
       source.isGone = !told || !!file.gone?.includes(source.node);
-      if (told) live.hear(source, told);
+      source.since = (told?.reels[0]?.start ?? Infinity) / 1000 - source.offset;
     }
+    for (const source of live.sources) if (file.told![source.node]) live.hear(source, file.told![source.node]![1]);
     live.merge(Math.max(...live.sources.map((source) => source.told)));
     film.learnPatience();
     return film;
   }
 
   private get time(): number { return performance.now() - this.began; }
+
+  private source(node: number): Source { return this.sources.find((source) => source.node === node)!; }
+
+  /** Whether the reels of a node begin later: it was started anew, has forgotten that time, or does not answer. */
+  private isUntold(node: number, t: number): boolean { return this.film.file.nodes.includes(node) && t < this.source(node).since; }
 
   /** The newest moment that can be shown. */
   now(): number { return Math.min(this.merged, this.time - DELAY_MS); }
@@ -133,10 +143,10 @@ export class Live {
   }
 
   private hear(source: Source, told: Told): void {
-    source.heard = this.time;
     if (told.trouble !== this.troubles.peek()[source.node]) this.troubles.value = { ...this.troubles.peek(), [source.node]: told.trouble };
     const here = (date: number) => date / 1000 - source.offset!, before = told.reels[0]?.start ?? Infinity;
-    for (const event of told.story) if (event.t < before) this.rows.push({ t: here(event.t), order: 4, act: (t) => this.tell({ ...event, t }) });
+    if (source.since === Infinity) source.since = here(before);
+    for (const event of told.story) if (event.t < before) this.rows.push({ t: here(event.t), order: 4, act: (t) => this.notice(source, { ...event, t }) });
     for (const reel of told.reels) this.take(source, reel);
     source.told = here(told.told);
   }
@@ -157,7 +167,7 @@ export class Live {
     const add = (t: number, order: number, act: (t: number) => void) => this.rows.push({ t: start + t / 1000, order, act });
     for (const [t, role, leader, rnd] of reel.roles) add(t, 0, (t) => {
       film.change(node, { t, role, leader, rnd });
-      if (this.sources.find((source) => source.node === leader)?.heard === 0) film.change(leader, { t, role: "leader", leader, rnd }); // it died before we came
+      if (leader > 0 && !film.file.leaderless) this.lead(t, leader, rnd);
     });
     for (const [t, adu] of reel.decided) add(t, 0, (t) => film.reach(node, t, adu));
     for (const [t, others, which, ...numbers] of reel.messages) {
@@ -170,15 +180,31 @@ export class Live {
       }
     }
     for (const [t, client, seq, slot] of reel.calls) add(t, 3, (t) => this.call(t, node, client, seq, slot));
-    for (const event of reel.events) add(event.t, 4, (t) => this.tell({ ...event, t }));
+    for (const event of reel.events) add(event.t, 4, (t) => this.notice(source, { ...event, t }));
     for (const [from, to] of reel.gaps ?? []) film.skip(node, start + from / 1000, start + to / 1000);
     const adu = reel.decided.at(-1)![1], { told } = film.file, leader = reel.roles[0]![2];
-    const isUntold = told && leader > 0 && !told[leader] && !film.file.leaderless; // a dead leader knew and has answered what was decided
-    if (isUntold) for (const [t, adu] of reel.decided) add(t, 0, (t) => { if (adu > film.adu(leader, t)) film.reach(leader, t, adu); });
-    const count = reel.answers - source.answers || (isUntold ? Math.max(0, adu - source.adu) / Object.keys(told).length : 0);
+    const isUntold = told && this.isUntold(leader, start) && !film.file.leaderless; // a dead leader knew and has answered what was decided
+    if (isUntold) for (const [t, adu] of reel.decided) add(t, 0, (t) => { if (this.isUntold(leader, t) && adu > film.adu(leader, t)) film.reach(leader, t, adu); });
+    const count = reel.answers - source.answers || (isUntold ? Math.max(0, adu - source.adu) / this.sources.filter((one) => one.since <= start).length : 0);
     if (source.answers >= 0 && count) add(reel.end - reel.start, 5, (t) => film.answers.push({ t, since: start, count: count > 0 ? count : reel.answers }));
     source.answers = reel.answers; source.adu = adu; source.clients = reel.clients; source.waiting = new Set(reel.waiting);
     source.after = reel.end;
+  }
+
+  /** Somebody knows a leader. That is the past of nodes that cannot tell it themselves. */
+  private lead(t: number, leader: number, rnd: number): void {
+    if (rnd < this.rnd) return;
+    for (const node of this.film.file.nodes) if (this.isUntold(node, t)) {
+      const { role } = this.film.state(node, t);
+      if (node === leader ? rnd > this.rnd || !isOut(role) : role === "leader") this.film.change(node, { t, role: node === leader ? "leader" : "follower", leader, rnd });
+    }
+    this.rnd = rnd;
+  }
+
+  /** Somebody hears a node, so it runs. */
+  private revive(t: number, node: number): void {
+    const { film } = this, { role } = film.state(node, t);
+    if (this.isUntold(node, t) && (role === "unknown" || isOut(role))) film.change(node, { t, role: film.file.leaderless ? "leader" : "follower", leader: 0, rnd: -1 });
   }
 
   /** Put into the film what all nodes have told of. What comes later than that is put in where it belongs. */
@@ -193,7 +219,8 @@ export class Live {
     for (const row of ready) row.act(row.t);
     this.merged = film.file.end = until;
     for (const { node, isGone, told } of this.sources) {
-      if (!isGone || film.state(node, until).role === "down") continue;
+      if (!isGone || !film.file.nodes.includes(node) || film.state(node, until).role === "down") continue;
+      if (film.state(node, until).role === "unknown") film.change(node, { t: film.file.start, role: "down", leader: 0, rnd: -1 }); // nobody has ever heard it
       const lost = this.lost.get(node) ?? -Infinity; // others have noticed it, and maybe do not know yet what it means
       const isCertain = (lost > -Infinity && lost >= told) || this.sources.every((source) => source.isGone);
       if (isCertain) this.tell({ t: Math.max(lost, told, film.file.start), node, kind: "fault", text: `Node ${node} is dead.` });
@@ -215,13 +242,17 @@ export class Live {
   }
 
   private arrive(t: number, message: Message, key: string): void {
-    const same = this.sent.get(key);
+    const same = this.sent.get(key), { src, dst } = message, link = `${src} ${dst}`;
+    if (t - (this.arrived.get(link) ?? -Infinity) > QUIET_MS) same?.splice(0, same.length - 1); // of heartbeats without a stamp, this is the newest
+    this.arrived.set(link, t);
+    if (!this.troubled.has(src)) this.revive(t, src);
     if (same) {
       message = same.shift()!;
       if (!same.length) this.sent.delete(key);
     } else {
       this.add(t - USUAL_MS, message);
-      (this.came.get(key) ?? this.came.set(key, []).get(key)!).push(message);
+      const { since } = this.source(src); // what it has sent before, it will never tell
+      if (since <= t || since === Infinity) (this.came.get(key) ?? this.came.set(key, []).get(key)!).push(message);
     }
     this.end(message, t, false);
     for (const place of [`${message.dst} ${message.kind[0]}`, `${message.dst} ${message.kind[0]} ${message.slot}`]) { this.heard.delete(place); this.heard.set(place, message); }
@@ -247,10 +278,11 @@ export class Live {
     let done = 0;
     for (const [message, key] of this.open) {
       if (message.came === Infinity) {
-        const receiver = this.sources.find((source) => source.node === message.dst)!;
+        const receiver = this.source(message.dst);
         if (message.t > until - LOST_MS || (!receiver.isGone && message.t > receiver.told)) break;
-        const hasDied = film.state(message.dst, until).role === "down" && film.state(message.dst, message.t).role !== "down";
-        const isUnknown = hasDied || film.gaps.some((gap) => gap.node === message.dst && gap.t < message.t + LATE_MS && message.t < gap.to);
+        const { role } = film.state(message.dst, message.t), hasDied = film.state(message.dst, until).role === "down" && role !== "down";
+        const isUntold = this.isUntold(message.dst, message.t) && !isOut(role) && film.hears(message.src, message.dst, message.t);
+        const isUnknown = hasDied || isUntold || film.gaps.some((gap) => gap.node === message.dst && gap.t < message.t + LATE_MS && message.t < gap.to);
         this.end(message, message.t + USUAL_MS, !isUnknown);
         const waiting = this.sent.get(key)?.filter((other) => other !== message);
         if (waiting?.length) this.sent.set(key, waiting); else this.sent.delete(key);
@@ -286,7 +318,7 @@ export class Live {
 
   /** What a node answered just before it died, nobody has told. Whoever asked there waits since then, at least. */
   private orphan(node: number, t: number): void {
-    const { told } = this.sources.find((source) => source.node === node)!;
+    const { told } = this.source(node);
     for (const { calls } of this.askers.values()) for (const call of [...calls.values()]) if (call.node === node && call.t < t) {
       call.to = Math.max(call.t, Math.min(told, t));
       this.ask({ ...call, t, to: null, node: 0 }, calls);
@@ -305,19 +337,46 @@ export class Live {
     return place;
   }
 
+  /** A node has noticed something. That it does not hear another one may be the fault of either. */
+  private notice(teller: Source, event: Event): void {
+    const { t, node, kind, text } = event, { film } = this, isSilence = text.endsWith("silent.");
+    if (!film.file.nodes.includes(node)) return;
+    teller.hasStory = true;
+    if (isSilence || kind === "return") film.link(teller.node, node, t, !isSilence);
+    if (text.endsWith("started.")) for (const peer of film.file.nodes) film.link(node, peer, t, true);
+    if (!isSilence) this.tell(event);
+    if (kind === "fault") this.blame(t);
+  }
+
+  /** A node is silent if nobody hears it who can tell. */
+  private blame(t: number): void {
+    const { film } = this;
+    const tellers = this.sources.filter((one) => (one.hasStory || one.since <= t) && t <= one.told && film.file.nodes.includes(one.node)).map((one) => one.node);
+    for (const node of film.file.nodes) {
+      const others = film.peers(node, t).filter((peer) => tellers.includes(peer));
+      if (film.isCut(node, t)) this.tell({ t, node, kind: "fault", text: `Node ${node} is cut off.` });
+      else if (others.length && others.every((peer) => !film.hears(peer, node, t))) {
+        if (!this.troubled.has(node)) this.tell({ t, node, kind: "fault", text: `Node ${node} is silent.` });
+        if (!tellers.includes(node)) film.change(node, { t, role: "frozen", leader: 0, rnd: -1 });
+      }
+    }
+  }
+
   /** Several nodes notice the same: it is told once. */
   private tell(event: Event): void {
     const { node, kind, text } = event, { film } = this;
-    if (!film.file.nodes.includes(node)) return;
     if (kind === "lost") return void this.lost.set(node, event.t);
     if (kind === "fault") {
       if (this.troubled.get(node) === text) return;
       this.troubled.set(node, text);
-      const role = text.endsWith("dead.") ? "down" : "frozen";
-      const source = this.sources.find((one) => one.node === node)!;
-      if (role === "down") this.orphan(node, event.t);
-      if (role === "down" || this.time - source.heard > PATIENCE_MS) film.change(node, { t: event.t, role, leader: 0, rnd: -1 });
-    } else if (kind === "return" && !this.troubled.delete(node) && !text.endsWith("started.")) return;
+      const before = film.file.events.findLast((one) => one.node === node && (one.kind === "fault" || one.kind === "return"));
+      if (text.endsWith("cut off.") && before?.text.endsWith("silent.")) return void (before.text = text); // now we know why
+      if (text.endsWith("dead.")) { this.orphan(node, event.t); film.change(node, { t: event.t, role: "down", leader: 0, rnd: -1 }); }
+    } else if (kind === "return") {
+      this.lost.delete(node);
+      this.revive(event.t, node);
+      if (!this.troubled.delete(node) && !text.endsWith("started.")) return;
+    }
     if (!film.file.events.slice(-4).some((one) => one.text === text)) film.happen(event); // a candidate may ask again and again
   }
 

@@ -110,10 +110,23 @@ function served(f: Film, now: number): string {
 
 const COUNTS = ["Two", "Three", "Four", "Five", "Six", "Seven", "Eight", "Nine"]; // a digit would be taken for a node
 
+/** What is wrong with the nodes, and between them. */
+function health(f: Film, now: number): string {
+  const { nodes } = f.file, are = (role: string) => nodes.filter((node) => f.state(node, now).role === role);
+  const isUnheard = (node: number) => f.peers(node, now).length > 0 && f.peers(node, now).every((peer) => !f.hears(peer, node, now));
+  const cut = nodes.filter((node) => f.isCut(node, now)), silent = nodes.filter((node) => are("frozen").includes(node) || (isUnheard(node) && !cut.includes(node)));
+  const said = ([[are("down"), "down"], [silent, "silent"], [cut, "cut off"]] as const).filter(([some]) => some.length).map(([some, how]) => `${named(some)} ${how}.`);
+  if (said.length) return said.join(" ");
+  const some = (those: number[]) => `node${those.length > 1 ? "s" : ""} ${listed(those)}`;
+  for (const node of nodes) {
+    const missed = f.peers(node, now).filter((peer) => !f.hears(node, peer, now));
+    if (missed.length) return `Node ${node} does not hear ${some(missed)}.`;
+  }
+  return are("unknown").length ? `Nothing is known of ${some(are("unknown"))}.` : "All nodes are up.";
+}
+
 function Headline() {
   const f = film.value!, now = t.value, lead = f.leader(now);
-  const down = f.file.nodes.filter((node) => f.state(node, now).role === "down");
-  const silent = f.file.nodes.filter((node) => f.state(node, now).role === "frozen");
   const waits = Array.from({ length: f.file.clients }, (_, client) => f.waits(client, now)).filter((ms) => ms > f.patience);
   if (f.file.rule) return <header><h1><span>Why this rule is needed: </span>{f.file.rule}</h1><p class="clock">{f.file.events.filter((event) => event.t <= now).length}<small>&nbsp;of {f.file.events.length}</small></p></header>;
   const isBroken = f.file.events.some((event) => event.kind === "broken" && event.t <= now);
@@ -121,7 +134,7 @@ function Headline() {
   return (
     <header>
       <h1>{f.file.leaderless && lead ? serving(f, now) : lead ? <>Node <b class={`n${lead}`}>{lead}</b> leads.</> : <b class="fault">Nobody leads.</b>}{" "}
-        <span>{down.length ? `${named(down)} down. ` : silent.length ? "" : "All nodes are up. "}{silent.length ? `${named(silent)} silent. ` : ""}
+        <span>{health(f, now)}{" "}
           {waits.length ? `${waits.length === 1 ? "One client waits" : `${COUNTS[waits.length - 2] ?? waits.length} clients wait`}, ${Math.round(Math.max(...waits))} ms so far.` : lead ? served(f, now) : ""}</span></h1>
       <p class="clock">{f.file.live ? moment(f, now, 1000) : <>{Math.round(now - f.file.start)}<small> ms</small></>}</p>
     </header>

@@ -2,11 +2,12 @@
 import { CLIENT, isOut, type Film, type Message } from "./film";
 import { palette } from "./colours";
 
-const ROLES: Record<string, string> = { down: "is down", frozen: "is silent", leader: "believes it leads", candidate: "wants to lead" };
+const ROLES: Record<string, string> = { down: "is down", frozen: "is silent", unknown: "nothing is known", leader: "believes it leads", candidate: "wants to lead" };
 
 /** What a node does at a moment. */
 export function doing(film: Film, node: number, t: number): string {
   const { role } = film.state(node, t), { claim, leaderless } = film.file, leader = film.leader(t);
+  if (film.isCut(node, t)) return "is cut off";
   if (role === "leader" && (leaderless || node === leader)) return leaderless ? "serves" : "leads";
   return ROLES[role] ?? (claim ? "runs" : leader && !leaderless ? "follows" : "waits");
 }
@@ -27,11 +28,12 @@ export function drawStage(ctx: CanvasRenderingContext2D, film: Film, t: number, 
   const across = clients === 4 ? 2 : Math.ceil(Math.sqrt(clients * 1.6)), rows = Math.ceil(clients / across);
   for (let i = 0; i < clients; i++) places.set(CLIENT + i, [cx + ((i % across) - (Math.min(across, clients - i + (i % across)) - 1) / 2) * 22, cy + (Math.floor(i / across) - (rows - 1) / 2) * 22]);
 
-  // Connections: a hairline where both ends are up.
+  // Connections: a hairline where both ends are up; red where they do not hear each other all the same.
   ctx.lineWidth = 1;
   for (const a of nodes) for (const b of nodes) if (a < b) {
     const up = !isOut(film.state(a, t).role) && !isOut(film.state(b, t).role);
-    ctx.strokeStyle = c.line; ctx.setLineDash(up ? [] : [2, 5]);
+    const isBroken = up && !(film.hears(a, b, t) && film.hears(b, a, t));
+    ctx.strokeStyle = isBroken ? c.fault : c.line; ctx.setLineDash(up && !isBroken ? [] : [2, 5]);
     ctx.beginPath(); ctx.moveTo(...places.get(a)!); ctx.lineTo(...places.get(b)!); ctx.stroke();
   }
   ctx.setLineDash([]);
@@ -93,7 +95,7 @@ export function drawStage(ctx: CanvasRenderingContext2D, film: Film, t: number, 
     const label = film.file.names?.[node] ?? `${node}`;
     ctx.font = `600 ${Math.round(r * (label.length > 2 ? 0.45 : 0.8))}px ${FONT}`; ctx.textAlign = "center"; ctx.textBaseline = "middle";
     ctx.fillText(label, x, y + 1);
-    ctx.font = `500 12px ${FONT}`; ctx.fillStyle = down ? c.fault : c.soft;
+    ctx.font = `500 12px ${FONT}`; ctx.fillStyle = down || film.isCut(node, t) ? c.fault : c.soft;
     const does = doing(film, node, t), word = does === "leads" && w >= 320 ? `leads in round ${state.rnd}` : does;
     const half = ctx.measureText(word).width / 2;
     ctx.fillText(word, Math.max(half + 1, Math.min(w - half - 1, x)), y + (y < cy - (w < 320 ? ring / 2 : 10) ? -r - 14 : r + 16));

@@ -249,7 +249,7 @@ class Tape:
         return role_of(engine, self._node), engine.leader, engine.round
 
     def _event(self, happening: Happening, zero_ns: int) -> Event | None:
-        name = "silent" if happening.cause == "timeout" else happening.event
+        name = "silent" if (happening.event, happening.cause) == ("suspected", "timeout") else happening.event
         if name in SHOWN_ANYWAY and not (name == "leader" and happening.peer == self._node):
             return None
         node, kind, text = int(self._node), name, f"Node {self._node} {event_sentence(happening, self._node)}."

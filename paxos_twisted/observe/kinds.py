@@ -75,8 +75,8 @@ def told_by_numbers(kind: Kind, numbers: Mapping[str, int | str]) -> str:
     return kind.says.format(**{**numbers, "what": what, "slots": slots(int(slot), int(count))})
 
 
-_FIELDS: Final = {"slot": ("slot",), "count": ("count",), "rnd": ("rnd", "epoch"), "a": ("adu", "replica")}
-"""Where the numbers of a film are found in messages."""
+_FIELDS: Final = {"slot": ("slot",), "count": ("count",), "rnd": ("rnd", "epoch"), "a": ("adu", "replica", "stamp")}
+"""Where the numbers of a film are found in messages; the last one counts. A stamp tells one heartbeat from the next."""
 
 
 def fields_of(kind: type) -> dict[str, str]:
