@@ -239,7 +239,7 @@ export class Film {
   /** The message that has carried the command of a call. */
   carrier(call: Call): Message | undefined {
     for (const message of this.between(call.t, call.to ?? call.t))
-      if (message.kind[4] && message.slot <= call.slot && call.slot < message.slot + message.count) return message;
+      if ((message.kind[4] ?? (message.kind[1] === "phase 2" && !this.file.leaderless)) && message.slot <= call.slot && call.slot < message.slot + message.count) return message;
     return undefined;
   }
 

@@ -1,6 +1,6 @@
 import "./style.css";
 import { computed, effect, signal, untracked } from "@preact/signals";
-import { render } from "preact";
+import { render, type JSX } from "preact";
 import { useEffect, useRef } from "preact/hooks";
 import { dark } from "./colours";
 import { CLIENT, Film, quoted, says, type Call, type Event, type FilmFile, type Message } from "./film";
@@ -57,7 +57,7 @@ function visit(): void {
 type Draw = (ctx: CanvasRenderingContext2D, w: number, h: number) => void;
 
 /** A canvas that draws itself again whenever a signal that it has read changes. */
-function Picture(props: { name: string; label: string; draw: Draw; onPoint?: (x: number, y: number, w: number, drag: boolean) => void }) {
+function Picture(props: { name: string; label: string; draw: Draw; more?: JSX.IntrinsicElements["canvas"]; onPoint?: (x: number, y: number, w: number, drag: boolean) => void }) {
   const ref = useRef<HTMLCanvasElement>(null);
   useEffect(() => {
     const canvas = ref.current!, ctx = canvas.getContext("2d")!, size = signal([0, 0]);
@@ -66,7 +66,7 @@ function Picture(props: { name: string; label: string; draw: Draw; onPoint?: (x:
     const stop = effect(() => {
       const [w, h] = size.value as [number, number], ratio = devicePixelRatio;
       shade.value;
-      if (!w) return;
+      if (!w || !film.value) return; // the film goes a moment before its pictures do
       if (canvas.width !== Math.round(w * ratio)) canvas.width = Math.round(w * ratio);
       if (canvas.height !== Math.round(h * ratio)) canvas.height = Math.round(h * ratio);
       ctx.setTransform(ratio, 0, 0, ratio, 0, 0);
@@ -79,16 +79,18 @@ function Picture(props: { name: string; label: string; draw: Draw; onPoint?: (x:
     const box = ref.current!.getBoundingClientRect();
     props.onPoint?.(event.clientX - box.left, event.clientY - box.top, box.width, drag);
   };
-  return <canvas ref={ref} class={props.name} role="img" aria-label={props.label} onPointerDown={(e) => { ref.current!.setPointerCapture(e.pointerId); point(e, false); }} onPointerMove={(e) => point(e, true)} />;
+  return <canvas ref={ref} class={props.name} role="img" aria-label={props.label} {...props.more} onPointerDown={(e) => { ref.current!.setPointerCapture(e.pointerId); point(e, false); }} onPointerMove={(e) => point(e, true)} />;
 }
 
-const since = (f: Film, time: number) => {
+/** When it was: a fault by the clock, and what follows by the time since then. */
+const since = (f: Film, { t: time, kind }: Event) => {
   if (f.file.from !== undefined) return `${Math.round(time - f.file.start)} ms`;
+  if (kind === "fault") return f.file.live ? moment(f, time, 1000) : `${Math.round(time - f.file.start)} ms`;
   const isFault = (event: Event) => event.kind === "fault";
   const fault = f.file.events.findLast((event) => isFault(event) && event.t <= time + 40) ?? (f.file.live ? undefined : f.file.events.find(isFault));
-  const ms = time - (fault ? fault.t : f.file.start);
+  const ms = Math.round(time - (fault ? fault.t : f.file.start));
   if (f.file.live && (!fault || ms > 10_000)) return moment(f, time, 1000);
-  return `${ms < 0 ? "−" : "+"}${Math.abs(ms) < 1000 ? `${Math.abs(Math.round(ms))} ms` : `${Math.abs(ms / 1000).toFixed(1)} s`}`;
+  return `${ms < 0 ? "−" : "+"}${Math.abs(ms) < 1000 ? `${Math.abs(ms)} ms` : `${Math.abs(ms / 1000).toFixed(1)} s`}`;
 };
 
 const listed = (nodes: number[]) => new Intl.ListFormat("en-GB").format(nodes.map(String));
@@ -159,6 +161,14 @@ function choose(message: Message | null | undefined): void {
   isHelp.value = false; chosen.value = message; go(message.came);
 }
 
+/** For the keyboard: as a click on the bar of the call that was answered last. */
+function chooseCall(): void {
+  const f = film.value!, now = t.value;
+  const calls = Array.from({ length: f.file.clients }, (_, client) => [...f.under(client, f.file.start, now)]).flat().filter((call) => call.to !== null && call.to <= now && call.slot >= 0);
+  const call = calls.sort((a, b) => b.to! - a.to!).find((one) => f.carrier(one));
+  choose(call && f.carrier(call));
+}
+
 const FAMILIES = ["election", "phase 1", "phase 2", "heartbeat"];
 const KINDS_SHOWN = 8; // of messages of programs that are judged
 const shown = (family: string) => !!film.value!.file.live || film.value!.file.kinds.some((kind) => kind[1] === family);
@@ -199,7 +209,7 @@ function Story() {
     <ol class="story" ref={list}>
       {events.map((event, i) => (
         <li key={i} class={`${event.kind} ${i === current ? "current" : i > current ? "later" : ""}`}>
-          <button onClick={() => { go(event.t); chosen.value = null; }}><time>{f.file.rule ? i + 1 : since(f, event.t)}</time><span>{quoted(event.text)}</span></button>
+          <button onClick={() => { go(event.t); chosen.value = null; }}><time>{f.file.rule ? i + 1 : since(f, event)}</time><span>{quoted(event.text)}</span></button>
         </li>
       ))}
     </ol></>
@@ -268,6 +278,8 @@ function Controls() {
 
 const Parts = () => <>{parts.map((name) => <a href={link(name)} aria-current={name === (place.value[1] ?? parts[0]) ? "page" : undefined}>{PARTS[name]!.title}</a>)}</>;
 
+const percent = computed(() => { const now = t.value, file = film.value?.file; return (file && Math.round((100 * (now - file.start)) / (file.end - file.start))) || 0; });
+
 let dots: ReturnType<typeof drawStage> = [], arrows: ReturnType<typeof drawLanes> = []; // what can be pointed at
 
 function Page() {
@@ -283,14 +295,14 @@ function Page() {
       <Headline />
       <section class="now"><Picture name="stage" label="The cluster now" draw={(ctx, w, h) => { dots = drawStage(ctx, film.value!, t.value, w, h, linked.value, hidden.value, speed.value * (f.file.live ? 0.2 : 0.05)); }}
         onPoint={(x, y, _, drag) => !drag && pick(dots.map((dot) => [Math.hypot(dot.x - x, dot.y - y), dot.message] as const).filter(([far]) => far < 16).sort((a, b) => a[0] - b[0])[0]?.[1])} /><InWords /><Subtitle /></section>
-      {part?.Middle ? <section class="middle"><part.Middle /></section> : <section class="lanes"><Filters /><Picture name="time" label="Messages between the nodes, time to the right" draw={(ctx, w, h) => { arrows = drawLanes(ctx, film.value!, t.value, f.file.rule ? f.file.end * 1.06 : (w < 500 ? 36 : 64) * Math.max(1, speed.value / 20), w, h, linked.value, hidden.value); }}
+      {part?.Middle ? <section class="middle"><part.Middle /></section> : <section class="lanes"><Filters />{!f.file.rule && !f.file.claim && <button class="call" onClick={chooseCall}>Show the call before</button>}<Picture name="time" label="Messages between the nodes, time to the right" draw={(ctx, w, h) => { arrows = drawLanes(ctx, film.value!, t.value, f.file.rule ? f.file.end * 1.06 : (w < 500 ? 36 : 64) * Math.max(1, speed.value / 20), w, h, linked.value, hidden.value); }}
         onPoint={(x, y, _, drag) => !drag && pick(arrows.map((a) => [far(a, x, y), a.what] as const).filter(([d]) => d < 8).sort((a, b) => a[0] - b[0])[0]?.[1])} /></section>}
       <section class="logs"><Picture name="log" label={f.file.claim ? "The calls that show it" : "The log of each node"} draw={(ctx, w, h) => (f.file.claim ? drawProof : f.file.proposals ? drawSlot : drawLog)(ctx, film.value!, t.value, w, h)} />
         {f.file.claim ? null : f.file.leaderless ? <p class="legend"><i class="decided" />applied. Each node has its own order, where that makes no difference.</p> : <p class="legend" hidden={!!f.file.proposals}><i class="empty" />empty <i class="voted" />voted for <i class="decided" />decided. A slot has the colour of the leader that asked for the votes.</p>}</section>
       <aside>{isHelp.value ? <Help file={f.file} /> : chosen.value ? <Chosen /> : <>{part ? <part.Side /> : f.file.buttons && <OwnOrders />}<Story /></>}</aside>
       <p class="unseen" role="status">{spoken.value}</p>
       <footer><Controls />
-        <Picture name="line" label="The whole film: answers to clients, leaders and faults" draw={(ctx, w, h) => drawTimeline(ctx, film.value!, t.value, w, h)}
+        <Picture name="line" label="The whole film: answers to clients, leaders and faults" more={{ role: "slider", tabIndex: 0, "aria-valuenow": percent }} draw={(ctx, w, h) => drawTimeline(ctx, film.value!, t.value, w, h)}
           onPoint={(x, _, w) => { const { start, end } = film.value!.file; go(start + Math.min(1, Math.max(0, (x - 8) / (w - 16))) * (end - start)); }} /></footer>
     </main>
   );
@@ -328,10 +340,13 @@ function tick(now: number): void {
 addEventListener("keydown", (event) => {
   if (!film.value || (event.target as Element).matches("input, select")) return;
   if (event.key === " " && (event.target as Element).matches("button:focus-visible")) return; // it means that button
+  const isOnLine = (event.target as Element).matches(".line"), { start, end } = film.value.file;
+  const stride = isOnLine ? (end - start) / 100 : 1;
+  if (isOnLine && (event.key === "Home" || event.key === "End")) { event.preventDefault(); go(event.key === "Home" ? start : end); }
   if (event.key === "End" && live.value) follow();
   if (event.key === " ") { event.preventDefault(); event.shiftKey ? rewind() : turn(); }
-  if (event.key === "ArrowRight") event.shiftKey ? step(1) : go(within(t.value + 1));
-  if (event.key === "ArrowLeft") event.shiftKey ? step(-1) : go(within(t.value - 1));
+  if (event.key === "ArrowRight") event.shiftKey ? step(1) : go(within(t.value + stride));
+  if (event.key === "ArrowLeft") event.shiftKey ? step(-1) : go(within(t.value - stride));
   if (event.key === "ArrowUp" && chosen.value) { event.preventDefault(); choose(chosen.value.cause); } // what led to it
   if (event.key === "ArrowDown" && chosen.value) { event.preventDefault(); choose(chosen.value.effects[0]); }
   if (event.key === "Escape") { chosen.value = null; isHelp.value = false; }

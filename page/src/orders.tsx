@@ -47,8 +47,9 @@ function Rows(props: { troubles: Record<string, string>; can: (node: number) => 
   return (
     <section class="orders" aria-label="Break nodes, and mend them">
       {film.value!.file.nodes.map((node) => {
-        const trouble = props.troubles[node], button = ([order, text]: Order) => <button aria-label={`${text} node ${node}`} onClick={() => props.give(order, node)}>{text}</button>;
-        return <p><b class={`n${node}`}>{node}</b>{trouble ? <><span class={trouble}>{STATES[trouble]}</span>{trouble !== "busy" && button(["mend", "Mend"])}</> : props.can(node).map(button)}</p>;
+        const trouble = props.troubles[node], button = ([order, text]: Order) => ( // it goes when it is pressed, so its row keeps the focus
+          <button aria-label={`${text} node ${node}`} onClick={(event) => { event.currentTarget.parentElement!.focus(); props.give(order, node); }}>{text}</button>);
+        return <p role="group" aria-label={`Node ${node}`} tabIndex={-1}><b class={`n${node}`}>{node}</b>{trouble ? <><span class={trouble}>{STATES[trouble]}</span>{trouble !== "busy" && button(["mend", "Mend"])}</> : props.can(node).map(button)}</p>;
       })}
       <p class="fault" role="alert">{said.value}</p>
     </section>

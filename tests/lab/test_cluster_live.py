@@ -230,6 +230,9 @@ def test_a_node_is_cut_off_and_mended_on_the_live_page_by_who_has_the_key(healed
             page.wait(f"!!{button}")
             page.run(f"{button}.click()")
             healed.until(lambda rules=rules: faults() == rules, WAIT_S, f"{order}: not done")  # type: ignore[misc]
+            assert page.run("document.activeElement.ariaLabel") == f"Node {node}"
+            said = f"Node {node} is cut off." if rules else "All nodes are up."
+            page.wait(f"document.querySelector('h1').innerText.includes('{said}')")
     assert "partition" in ctl(healed, "audit")
 
 
@@ -275,6 +278,10 @@ def test_a_transfer_is_done_once_though_its_leader_is_killed_by_a_click(healed: 
             healed.until(is_started, WAIT_S, "not started")
             page.wait("document.querySelector('h1').innerText.includes('All nodes are up.')")
             page.wait("[...document.querySelectorAll('dd')].map((one) => one.innerText).join().startsWith('90,10,')")
+            page.run("window.errors = []; addEventListener('error', (error) => errors.push(error.message))")
+            page.open(f"{address}/cluster")
+            page.wait("!!document.querySelector('.lanes')")
+            assert page.run("errors") == []
     finally:
         server.kill()
         server.communicate()

@@ -65,6 +65,20 @@ def test_a_film_plays_in_a_browser(film: str, tmp_path: Path) -> None:
     assert words.startswith("Nobody leads. Node 3 is down."), words
 
 
+@pytest.mark.skipif(CHROMIUM is None, reason="there is no chromium")
+def test_the_keyboard_reaches_the_time_line_and_the_calls(film: str, tmp_path: Path) -> None:
+    file = tmp_path / "film.html"
+    file.write_text(film, encoding="utf-8")
+    with Browser(tmp_path) as shown:
+        shown.open(file.as_uri())
+        shown.wait("document.querySelector('.line')?.tabIndex === 0")
+        shown.run("document.querySelector('.line').focus()")
+        shown.press("End")
+        shown.wait("document.activeElement.ariaValueNow === '100'")
+        shown.run("document.querySelector('button.call').click()")
+        shown.wait("document.querySelector('.message h2')?.innerText === 'Accept'")
+
+
 def test_the_gallery_tells_each_rule_of_multi_paxos_in_thirty_sentences_and_ends_with_the_harm() -> None:
     found = re.search(r'id="film">(.*?)</script>', GALLERY.read_text(), re.DOTALL)
     assert found is not None

@@ -113,6 +113,7 @@ def test_a_partition_is_told_of_the_node_that_is_cut_off(page: Browser, tmp_path
     assert headline(page, 8000) == "Node 2 leads. Node 1 does not hear node 3."
     story = page.run("[...document.querySelectorAll('.story span')].map(one => one.innerText)")
     assert story == ["Node 1 is cut off.", "Node 1 is heard again."]
+    assert page.run("document.querySelector('.story .fault time').innerText").endswith(":02")
 
 
 def test_heartbeats_are_told_apart_by_their_stamps() -> None:
