@@ -45,8 +45,12 @@ LABEL_COLOURS: Final = {
     "{{outcome}}": {
         "ok$": GOOD,
         "(rejected|duplicate)$": "#8fb8a8",
-        "(redirected|no_leader)$": WARN,
-        "(unknown|overloaded|refused|disk_full|timeout|preempted)$": "#b8743a",
+        "redirected$": "#7fc4ee",
+        "no_leader$": WARN,
+        "(unknown|timeout|preempted)$": "#8c8c8c",
+        "overloaded$": "#f0e442",
+        "refused$": "#8f6fc2",
+        "disk_full$": "#cc79a7",
         "error$": BAD,
     },
     "{{engine}}": {"multipaxos": "#3b8fd4", "epaxos": WARN, "primary-backup": "#8f6fc2"},
@@ -119,14 +123,17 @@ def lines(
     bars: bool = False,
     steady: bool = False,
     wide: bool = False,
+    idle: str = "",
 ) -> Panel:
     """Values over time. Thresholds are dashed lines; `bars` is for events, `steady` for what changes in steps, `wide`
-    for what may be 1 or a million."""
+    for what may be 1 or a million. `idle`: what stands there without lines."""
     look = _dress(timeseries.Panel(), title, description, queries, unit, steps or ((None, GOOD),), None)
     look.color_scheme(build.FieldColor().mode(model.FieldColorModeId.PALETTE_CLASSIC_BY_NAME))
     mode = common.GraphThresholdsStyleMode.DASHED if steps else common.GraphThresholdsStyleMode.OFF
     look.thresholds_style(build_common.GraphThresholdsStyleConfig().mode(mode))
     look.draw_style(common.GraphDrawStyle.BARS if bars else common.GraphDrawStyle.LINE)
+    if idle:
+        look.no_value(idle)
     if steady:
         look.line_interpolation(common.LineInterpolation.STEP_AFTER)
     look.line_width(1).fill_opacity(60 if bars else 25 if stacked else 0)

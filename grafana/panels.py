@@ -146,6 +146,7 @@ BENCH_RTT = lines(
     *q.BENCH_RTT,
     unit="s",
     steps=up_to(LATENCY_S),
+    idle="no bench runs",
 )
 BENCH_OUTCOMES = lines(
     "What a bench got",
@@ -153,6 +154,7 @@ BENCH_OUTCOMES = lines(
     q.BENCH_OUTCOMES,
     unit="reqps",
     stacked=True,
+    idle="no bench runs",
 )
 BENCH_WAITING = lines(
     "Waits of clients",
@@ -160,6 +162,7 @@ BENCH_WAITING = lines(
     *q.BENCH_WAITING,
     unit="s",
     steps=GAP,
+    idle="no bench runs",
 )
 BENCH_LONGEST = number(
     "Longest wait of a client",
@@ -174,6 +177,7 @@ BENCH_RECONNECTS = lines(
     q.BENCH_RECONNECTS,
     unit="short",
     bars=True,
+    idle="no bench runs",
 )
 BY_OP = lines(
     "Requests by operation", "Requests per second by what was asked.", q.REQUESTS_BY_OP, unit="reqps", stacked=True

@@ -12,9 +12,11 @@ from expressions import DASHBOARDS, Json, load, panels
 
 from grafana.__main__ import HERE, generated
 from grafana.layout import COLUMNS, FOLDER, Page, dashboard, section, shelf
+from grafana.looks import LABEL_COLOURS
 from grafana.pages import PAGES
 from grafana.panels import CPU
 from grafana.sdk import JSONEncoder, model, register_default_plugins
+from paxos_twisted.observe.metrics import OUTCOMES
 
 ROOT = HERE.parent
 
@@ -198,6 +200,18 @@ def test_only_panels_about_nodes_have_their_colours() -> None:
     for where, panel in PLOTS:
         if "^node" in json.dumps(panel["fieldConfig"]):
             assert any(target["legendFormat"].startswith("node") for target in panel["targets"]), where
+
+
+def test_no_two_outcomes_of_requests_without_an_answer_have_one_colour() -> None:
+    unserved = set(OUTCOMES) - {"ok", "rejected", "duplicate"}
+    colours = LABEL_COLOURS["{{outcome}}"]
+    assert len({colours[names] for names in colours for one in unserved if re.match(names, one)}) == len(unserved)
+
+
+def test_panels_about_a_bench_say_when_none_runs() -> None:
+    for where, panel in PLOTS:
+        if all("bankclient_" in target["expr"] for target in panel["targets"]):
+            assert panel["fieldConfig"]["defaults"].get("noValue"), where
 
 
 def test_runbooks_name_panels_where_they_are() -> None:
