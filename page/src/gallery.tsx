@@ -13,7 +13,8 @@ export function Gallery({ entries }: { entries: Entry[] }) {
       <nav><strong>Paxos-Twisted</strong></nav>
       <h1>Why is this rule needed? <span>Each film shows the shipped code without one rule, until something goes wrong.</span></h1>
       <p class="quiet">Some computers, the <em>nodes</em>, keep the same list of commands. A place in that list is a <em>slot</em>. A node that wants to lead takes a
-        new number, a <em>round</em>, and asks the others to promise that they ignore lower ones. Then it asks for votes. What a majority has voted for in
+        new number, a <em>round</em>, and asks the others to promise that they ignore lower ones, and to tell what they have voted for. That
+        is <em>phase 1</em>. In <em>phase 2</em> it asks for votes: for what it has found in a slot, or else for a new command. What a majority has voted for in
         one round is decided, and must never change.</p>
       {engines.map((engine) => {
         const mine = entries.filter((entry) => entry.engine === engine), without = mine.filter((entry) => !entry.film);

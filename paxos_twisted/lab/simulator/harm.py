@@ -3,7 +3,7 @@
 import itertools
 import re
 from bisect import bisect_left
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from copy import copy
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -13,10 +13,10 @@ import msgspec
 from paxos_twisted.lab.simulator.film import Recorder, kind_of
 from paxos_twisted.lab.simulator.mutation import Mutant, run_with, run_without
 from paxos_twisted.lab.simulator.shortest import find, run_small
-from paxos_twisted.lab.simulator.telling import explaining, listed, narrowed, slots_in
+from paxos_twisted.lab.simulator.telling import CUT, explaining, listed, narrowed, slots_in
 from paxos_twisted.lab.simulator.trace import Trace
 from paxos_twisted.observe.film import Event
-from paxos_twisted.observe.lines import DECIDED, Line
+from paxos_twisted.observe.lines import DECIDED, FAULT, Line
 from paxos_twisted.types import Slot
 
 MORE_EVENTS: Final = 8000
@@ -112,6 +112,7 @@ def film_of(harm: Harm) -> dict[str, Any]:
     film = copy(recorder.film())
     if harm.error.startswith("LIN"):
         film.end_ms = harm.lines[-1].time_ms
+    votes = [one for one in film.votes if one.time_ms <= film.end_ms]
     kept = [
         n
         for n, one in enumerate(film.messages)
@@ -142,9 +143,7 @@ def film_of(harm: Harm) -> dict[str, Any]:
         )
         for one in (film.messages[n] for n in kept)
     ]
-    film.votes = [
-        msgspec.structs.replace(one, time_ms=cut(one.time_ms)) for one in film.votes if one.time_ms <= film.end_ms
-    ]
+    film.votes = [msgspec.structs.replace(one, time_ms=cut(one.time_ms)) for one in votes]
     states = {(cut(one.time_ms), one.node): one for one in film.states if one.time_ms <= film.end_ms}
     film.states = [msgspec.structs.replace(one, time_ms=time_ms) for (time_ms, _), one in states.items()]
     film.events = [
@@ -162,12 +161,25 @@ def film_of(harm: Harm) -> dict[str, Any]:
         rounds = [int(rnd) for rnd in re.findall(r"round (\d+)", harm.end) if int(rnd) in values]
         if len(rounds) == 2 and harm.error.startswith("AGR"):
             chosen, other = rounds
-            voters = {one.node for one in film.votes if one.rnd == chosen and 0 <= int(slot) - one.slot < one.count}
+            votes = [one for one in votes if one.rnd == chosen and 0 <= int(slot) - one.slot < one.count]
+            voters = {one.node: one.time_ms for one in reversed(votes)}
             film.events[-1].text = (
                 f'A majority, {listed(voters)}, has voted for "{values[chosen]}" in slot {slot}, round {chosen}. '
                 f'That is decided for ever. Yet round {other} puts "{values[other]}" there.'
             )
+            if other > chosen and (leader := _ignoring(harm.lines, voters, other)):
+                film.events[-1].text += f" Its leader, node {leader}, has ignored its own vote."
     return film.packed() | more
+
+
+def _ignoring(lines: Sequence[Line], voters: Mapping[int, int], rnd: int) -> int | None:
+    """The leader of a round, if it has voted before it asked for promises, and no crash has made it forget that.
+    `voters`: when each has voted."""
+    for line in lines:
+        if line.kind == "Prepare" and f"round {rnd}." in line.text:
+            has_fault = any(one.node == line.node and one.kind == FAULT and not CUT.match(one.text) for one in lines)
+            return line.node if voters.get(line.node, line.time_ms) < line.time_ms and not has_fault else None
+    return None
 
 
 def _sentence(line: Line, nodes: int) -> str:

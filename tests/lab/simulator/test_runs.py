@@ -154,6 +154,7 @@ def test_the_films_of_a_gallery_tell_the_cause(monkeypatch: pytest.MonkeyPatch) 
         "copy-takes-part-at-once": "gets an older copy of its disk.",
         "read-below-phase-1": "answers a read with its state after slot",
         "learner-mixes-rounds": "ms later.",
+        "phase1-binds-nothing": "has ignored its own vote.",
     }
     for shown in list(hang(causes, 1)):
         assert shown.film is not None
