@@ -4,11 +4,13 @@ import json
 import os
 import shutil
 import socket
+import struct
 import threading
 import time
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from unittest.mock import patch
@@ -234,17 +236,31 @@ def test_new_certificates_for_all_while_the_cluster_runs(cluster: LocalCluster) 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root sees the packets of others")
 def test_whoever_sees_all_packets_reads_nothing(cluster: LocalCluster) -> None:
-    seen: set[bytes] = set()
-    with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3)) as wire:
+    ports = {place.port for node in cluster.config.nodes for place in (node.address, node.http)}
+    packets: list[bytes] = []
+    is_over = threading.Event()
+
+    def listen() -> None:
+        """All the time, and to this cluster only: other tests send more than the system keeps."""
+        while not is_over.is_set():
+            with suppress(TimeoutError):
+                packet = wire.recv(65536)
+                if len(packet) > 38 and ports.intersection(struct.unpack_from("!HH", packet, 34)):  # Ethernet, IPv4
+                    packets.append(packet)
+
+    def sees_clear_text() -> bool:
+        urllib.request.urlopen(f"http://{cluster.config.node(2).http}/livez", timeout=30).close()
+        return b"GET /livez" in b"".join(packets)
+
+    with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3)) as wire, ThreadPoolExecutor(1) as threads:
         wire.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 24)
         wire.bind(("lo", 0))
         wire.settimeout(0.1)
-        succeed("paxosctl", "-c", cluster.config_path, "users", "add", "eve", "--may", "account 4711471147")
-        token = succeed("paxosctl", "-c", cluster.config_path, "users", "token", "eve").strip()
-        urllib.request.urlopen(f"http://{cluster.config.node(2).http}/livez", timeout=30).close()
-        words = b"4711471147", token.encode(), b"GET /livez"
-        with suppress(TimeoutError):
-            while b"GET /livez" not in seen:
-                packet = wire.recv(65536)
-                seen.update(word for word in words if word in packet)
-    assert seen == {b"GET /livez"}, "a page that is for everybody; orders, rights and tokens are not to be seen"
+        threads.submit(listen)
+        try:
+            succeed("paxosctl", "-c", cluster.config_path, "users", "add", "eve", "--may", "account 4711471147")
+            token = succeed("paxosctl", "-c", cluster.config_path, "users", "token", "eve").strip()
+            cluster.until(sees_clear_text, 120, "not even the page that is for everybody is seen")
+        finally:
+            is_over.set()
+    assert not [word for word in (b"4711471147", token.encode()) if word in b"".join(packets)]
