@@ -92,6 +92,8 @@ class Archive:
         for left in [*self._folder.glob(f"*{LOG}"), *self._folder.glob("*.unfinished")]:
             if not left.with_suffix(BACKUP).exists():
                 left.unlink()  # by a backup that was broken off
+        if self._log is None and (logs := logs_in(self._folder)):
+            self._say(f"the end of {logs[-1].name} is damaged: a new backup follows", damaged=str(logs[-1]))
         try:
             while True:
                 log = self._log

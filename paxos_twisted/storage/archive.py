@@ -169,6 +169,7 @@ class LogFile:
             self._append(self._nothing)
 
     def _append(self, page: Page) -> None:
+        self._nothing = None  # first: if a signal ends the program below, `close` must not write an older page
         data = compress(_encode(page), 1)
         with self.path.open("ab") as file:
             file.write(len(data).to_bytes(4, "big") + data)
@@ -177,7 +178,7 @@ class LogFile:
         if not self.begun_ms:
             self.begun_ms = page.date_ms
             sync_directory(self.path.parent)
-        self._written_ms, self._nothing = page.date_ms, None
+        self._written_ms = page.date_ms
 
 
 def logs_in(folder: Path) -> list[Path]:

@@ -2,6 +2,7 @@
 
 import gzip
 import re
+import sys
 from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
@@ -152,6 +153,22 @@ def test_damage_ends_a_log_and_nothing_is_written_behind_it(folder: Path, damage
     path.write_bytes(damage(path.read_bytes()))
     assert paid(folder) == 35
     assert newest_log(folder) is None
+
+
+def test_a_log_can_go_on_if_its_program_was_ended_during_a_sync(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = Node()
+    log = node.back_up(tmp_path)
+    node.write(log)  # nothing is new: `close` would write that down
+    node.decide(2)
+    with monkeypatch.context() as patch, pytest.raises(SystemExit):  # noqa: PT012
+        patch.setattr("os.fsync", sys.exit)
+        node.write(log)
+    log.close()
+    again = newest_log(tmp_path)
+    assert again is not None
+    assert again.slot == 1
 
 
 def test_a_tail_knows_its_own_log_only_and_what_it_has_kept(monkeypatch: pytest.MonkeyPatch) -> None:
