@@ -13,6 +13,9 @@ from paxos_twisted.types import NO_SLOT, NodeId, Slot
 LIVES_KEPT = 64
 """Of so many of its starts a node can show that it remembers them."""
 
+A_COPY = "a copy"
+"""The place of a data directory that was a copy in the epoch before: no file has it."""
+
 Word = Annotated[str, Meta(max_length=128)]
 
 
@@ -57,6 +60,11 @@ class Standing(msgspec.Struct, array_like=True, frozen=True, kw_only=True, tag=1
     begins: Slot = NO_SLOT
     """The epoch begins behind this slot. From an older snapshot a `paxos_twisted.core.records.Bridge` leads there."""
 
+    @property
+    def has_taken_part(self) -> bool:
+        """This data directory, or the one of which it is a copy, may have promised something."""
+        return self.is_member or self.place == A_COPY
+
 
 def standing_in(epoch: int, seats: tuple[Seat, ...], node: NodeId, old: Standing, place: str) -> Standing:
     """What the data directory of `node`, which says `old` until now, says in the next epoch. A copy of one that took
@@ -66,7 +74,7 @@ def standing_in(epoch: int, seats: tuple[Seat, ...], node: NodeId, old: Standing
     return Standing(
         founders=tuple(sorted((seat.node, seat.identity) for seat in seats)),
         is_member=is_member and not is_copy,
-        place="a copy" if is_copy else "",
+        place=A_COPY if is_copy else "",
         forgotten="" if is_member else gone(node, epoch, seats),
         epoch=epoch,
         seats=seats,

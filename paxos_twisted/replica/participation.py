@@ -257,7 +257,7 @@ class Participation:
             if peer.problem:
                 return f"node {self._node} does not serve: {peer.problem}"
         missing = ", ".join(str(node) for node, peer in self._peers.items() if not self._has_answered(peer))
-        if self.standing.is_member:
+        if self.standing.has_taken_part:
             return (
                 f"the data directory of node {self._node} is a copy, or was moved. Whether it is the newest one, all "
                 f"others have to say: waiting for {missing}"

@@ -614,7 +614,8 @@ class Cluster:
         """No node waits for ever, and nobody knows why. A copy of a member's directory waits for all members, so also
         for one that is lost, and says so."""
         lost = self.banned.intersection(self.members)
-        copies = {node for node in lost if self.disk(node).image is not None and self.disk(node).standing().is_member}
+        disks = {node: self.disk(node) for node in lost}
+        copies = {node for node, disk in disks.items() if disk.image is not None and disk.standing().has_taken_part}
         excused = {node for node in copies if len(lost) > 1 and self.nodes[node].epoch == len(self.seals)}
         drivers = [self.nodes[node].driver for node in self.banned - excused]
         return not any(driver is not None and driver.participation.part is Part.ASKING for driver in drivers)
