@@ -9,10 +9,11 @@ from typing import Any
 import msgspec
 import pytest
 
+from paxos_twisted.core.command import Seat
 from paxos_twisted.core.engine import DiskState, LinkState
 from paxos_twisted.core.events import Event, Joined, PeerRefused, Shut, Waiting
 from paxos_twisted.core.records import Promised, Record
-from paxos_twisted.core.standing import Introduction, PeerSeen, Standing, what_is_missing
+from paxos_twisted.core.standing import Introduction, PeerSeen, Standing, standing_in, what_is_missing
 from paxos_twisted.replica.participation import PATIENCE_MS, REPEAT_MS, Part, Participation
 from paxos_twisted.replica.writes import Writes
 from paxos_twisted.storage.database import connect, read_all
@@ -367,6 +368,16 @@ def test_a_copy_is_not_let_in_by_one_who_was_away() -> None:
     town.start(ONE)
     assert town.nodes[THREE].part.part is Part.FORGOTTEN
     assert town.members() == [ONE, TWO]
+
+
+def test_a_copy_says_that_it_is_one_in_the_next_epoch_too() -> None:
+    town = Town(*MEMBERS)
+    town.stop(*MEMBERS)
+    seats = tuple(Seat(node, "", "", directory.identity) for node, directory in town.directories.items())
+    town.directories[THREE] = copy = town.directories[THREE].copy()
+    copy.standing = standing_in(1, seats, THREE, copy.standing, copy.place)
+    town.start(THREE)
+    assert town.nodes[THREE].part.problem().startswith("the data directory of node 3 is a copy")
 
 
 def test_a_data_directory_that_was_moved_is_good_when_all_others_say_so() -> None:

@@ -162,7 +162,7 @@ def test_a_log_can_go_on_if_its_program_was_ended_during_a_sync(
     log = node.back_up(tmp_path)
     node.write(log)  # nothing is new: `close` would write that down
     node.decide(2)
-    with monkeypatch.context() as patch, pytest.raises(SystemExit):  # noqa: PT012
+    with monkeypatch.context() as patch, pytest.raises(SystemExit):
         patch.setattr("os.fsync", sys.exit)
         node.write(log)
     log.close()

@@ -62,12 +62,6 @@ def test_an_owner_learns_its_own_decision_after_its_voters_have_forgotten_it() -
     assert not run_seed(1612, world=World("epaxos")).error
 
 
-def test_a_copy_that_waits_for_a_lost_member_says_so_in_the_next_epoch_too() -> None:
-    lines: list[str] = []
-    assert not run_seed(1471, Trace(0, lines.append)).error
-    assert "the data directory of node 7 is a copy" in [line for line in lines if "node 7: Waiting" in line][-1]
-
-
 def test_plans_reach_the_corners() -> None:
     plans = [draw_plan(seed) for seed in range(300)]
     assert {plan.nodes for plan in plans} == {3, 5, 7}
