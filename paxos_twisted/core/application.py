@@ -124,6 +124,14 @@ class Application(ABC):
         """All rights that a user needs for `op`, told from `op` alone. Without any, everybody may do it."""
         return (ALL,)
 
+    def needs_to_see(self, op: Any) -> Sequence[str]:
+        """All rights that a user needs to be told the whole result of `op`. Who lacks one is told `censored`."""
+        return ()
+
+    def censored(self, op: Any, result: Any) -> Any:
+        """The result without what only those may see."""
+        return result
+
     def needs_to_follow(self, topic: str) -> Sequence[str]:
         """The same for whoever follows a feed, see below."""
         return (ALL,)

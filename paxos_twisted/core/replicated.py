@@ -195,7 +195,7 @@ class ReplicatedState:
                 return self._forbidden((op,))
             result = self.application.apply(op, client)
             assert not self._notes, "a read has written"
-            return result
+            return result if client <= CLIENT_ID_MAX else self._shown(user_of(client), op, result)
         except Exception as error:
             _be_sure(error)
             if self._notes:
@@ -238,7 +238,7 @@ class ReplicatedState:
                     raise _Forbidden
                 if self._has_no_room(user) and any(map(self.application.adds, series.ops)):
                     raise _NoRoom
-                outcome = kept = _encode(self.application.apply_series(series.ops, series.client))
+                outcome = kept = _encode(self._execute_series(user, series))
                 self.owners.note(user, self._notes)
             except Exception as error:
                 place = kept = self._fail(slot, series, error)
@@ -275,7 +275,18 @@ class ReplicatedState:
         result = self.application.apply(op, client)
         if self._notes:
             self.owners.note(user, self._notes)
-        return result
+        return self._shown(user, op, result) if user else result
+
+    def _execute_series(self, user: int, series: Series[Any]) -> Sequence[Any]:
+        application, ops = self.application, series.ops
+        if not user or self.users.may(user, {right for op in ops for right in application.needs_to_see(op)}):
+            return application.apply_series(ops, series.client)
+        return [ops.brief(self._shown(user, op, application.apply(op, series.client))) for op in ops]
+
+    def _shown(self, user: int, op: Any, result: Any) -> Any:
+        """What this user may see of a result."""
+        application = self.application
+        return result if self.users.may(user, application.needs_to_see(op)) else application.censored(op, result)
 
     def _has_no_room(self, user: int) -> bool:
         """Whether the state is full, or the user's part of it."""

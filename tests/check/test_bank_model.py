@@ -1,5 +1,7 @@
 """The bank model keeps the promises that the checker relies on, for every operation and every balance."""
 
+from typing import Any
+
 import pytest
 from hypothesis import assume, given
 from hypothesis import strategies as st
@@ -94,6 +96,18 @@ def test_a_balance_that_nobody_knows_is_learned_from_the_answer(
     keys = model.keys(op, result)
     state = tuple(None if key in hidden else balances[key] for key in keys)  # type: ignore[index]
     assert model.step(state, op, result) == tuple(after[key] for key in keys)  # type: ignore[index]
+
+
+@given(STATES, OPS, st.sets(ACCOUNTS))
+def test_a_censored_answer_teaches_nothing(balances: dict[int, int], op: BankOp, hidden: set[int]) -> None:
+    model = BankModel(fresh=False)
+    result, after = execute(balances, op)
+    told = Bank.censored(op, result)
+    keys: Any = model.keys(op, told)
+    unknown = hidden & {keys[-1]} if op.kind == DEPOSIT or len(keys) == 2 else set()
+    state = tuple(None if key in hidden else balances[key] for key in keys)
+    assert model.misfit(op, told) is None
+    assert model.step(state, op, told) == tuple(None if key in unknown else after[key] for key in keys)
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ ANSWERS = [
     ("less than was paid in", BankOp(DEPOSIT, 1, 5), BankResult(1, 4), "no bank can answer that"),
     ("a refused enquiry", BankOp(BALANCE, 1), BankResult(1, 4, "closed"), "no bank can answer that"),
     ("an enquiry with two balances", BankOp(BALANCE, 1), BankResult(1, 4, None, 5), "no bank can answer that"),
-    ("a transfer with one balance", BankOp(3, 1, 5, 2), BankResult(1, 4), "no bank can answer that"),
+    ("a transfer without a balance", BankOp(3, 1, 5, 2), BankResult(1, None), "no bank can answer that"),
     ("a refusal with enough funds", BankOp(2, 1, 5), BankResult(1, 7, "funds"), "no bank can answer that"),
 ]
 

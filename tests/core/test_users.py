@@ -1,15 +1,25 @@
 """Who may do what, as every replica decides it."""
 
+import msgspec
 import pytest
 
-from paxos_twisted.apps.bank.state_machine import BALANCE, WITHDRAW, BankOp, BankResult, BankSeries
+from paxos_twisted.apps.bank.state_machine import (
+    BALANCE,
+    DEPOSIT,
+    TRANSFER,
+    WITHDRAW,
+    BankOp,
+    BankResult,
+    BankSeries,
+    Told,
+)
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.core.command import Command, Series, UserChange
 from paxos_twisted.core.replicated import ReplicatedState, digest_of, pieces_of
 from paxos_twisted.core.sessions import Refusal
 from paxos_twisted.core.users import Outcome, covers, session_id, user_of
 from paxos_twisted.identity import Stranger, Who
-from paxos_twisted.types import NO_SLOT, ClientId
+from paxos_twisted.types import NO_SLOT, ClientId, Slot
 
 
 def a_state() -> ReplicatedState:
@@ -62,6 +72,28 @@ def test_what_is_forbidden_is_refused_everywhere_and_so_are_its_copies() -> None
     assert change(state, "set", "ann", "account 17") == "done"
     assert ask(state, 1) == forbidden, "its client was told so"
     assert ask(state, 1, 2) == BankResult(17, 0, "funds")
+
+
+@pytest.mark.parametrize("is_series", [False, True])
+@pytest.mark.parametrize(
+    ("op", "told"),
+    [
+        (BankOp(DEPOSIT, 17, 5), BankResult(17, 105)),
+        (BankOp(DEPOSIT, 18, 0), BankResult(18, None)),
+        (BankOp(DEPOSIT, 18, -1), BankResult(18, None, "amount")),
+        (BankOp(TRANSFER, 17, 5, 18), BankResult(17, 95)),
+        (BankOp(TRANSFER, 17, 5, 19), BankResult(17, 95, None, 105)),
+    ],
+)
+def test_only_owners_are_told_a_balance(op: BankOp, told: BankResult, is_series: bool) -> None:
+    state, ops = a_state(), BankSeries.of([op])
+    state.apply(Slot(0), [Command(ClientId(n), NO_SLOT, 1, 1, BankOp(DEPOSIT, n, 100)) for n in (17, 18, 19)])
+    change(state, "set", "ann", "account 17", "account 19")
+    command = (
+        Series(session_id(1, 5), NO_SLOT, 1, 1, ops) if is_series else Command(session_id(1, 5), NO_SLOT, 1, 1, op)
+    )
+    for result in state.apply(state.applied + 1, [command, command]):  # a repetition is told no more
+        assert (ops.results(msgspec.msgpack.decode(result, type=list[Told]))[0] if is_series else result) == told
 
 
 def test_a_right_counts_from_its_slot_on() -> None:

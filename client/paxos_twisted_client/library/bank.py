@@ -18,8 +18,8 @@ class Bank(Client[Way]):
         return await self._balance(BankOp(BALANCE, account))
 
     @call
-    async def deposit(self, account: int, amount: int) -> int:
-        """Pay in."""
+    async def deposit(self, account: int, amount: int) -> int | None:
+        """Pay in. Everybody may, but only the owners of the account are told its balance."""
         return await self._balance(BankOp(DEPOSIT, account, amount))
 
     @call
@@ -33,7 +33,7 @@ class Bank(Client[Way]):
         return await self._balance(BankOp(TRANSFER, account, amount, to))
 
     async def _balance(self, op: BankOp) -> int:
-        return cast(BankResult, await self._ask(op)).balance
+        return cast(int, (await self._ask(op)).balance)
 
     def _refusal(self, op: BankOp, result: BankResult) -> Refused | None:
         return None if result.error is None else Refused(result.error, bank_refusal(op, result))

@@ -18,6 +18,7 @@ def bank_refusal(op: BankOp, result: BankResult) -> str:
             return f"not enough funds: account {account} holds {balance}, {amount} was requested"
         case "full":
             if op.kind == TRANSFER:
-                account, balance = op.to, result.to_balance or 0
-            return f"account {account} holds {balance} and cannot take {amount} more: the most is {BANK_BALANCE_MAX}"
+                account, balance = op.to, result.to_balance
+            holds = "" if balance is None else f" holds {balance} and"
+            return f"account {account}{holds} cannot take {amount} more: the most is {BANK_BALANCE_MAX}"
     return str(result.error)

@@ -2,6 +2,7 @@
 
 from collections.abc import Hashable, Iterable, Sequence
 from itertools import product
+from typing import Any
 
 import msgspec
 
@@ -35,7 +36,7 @@ class _OpLine(msgspec.Struct):
 
 class _ResultLine(msgspec.Struct):
     account: int
-    balance: int
+    balance: int | None
     error: str | None = None
     to_balance: int | None = None
 
@@ -55,7 +56,7 @@ class BankModel(Rules[BankOp, BankResult]):
         account, to, amount = op.account, op.to, op.amount
         if op.kind != TRANSFER or to == account or not 0 <= amount <= BANK_AMOUNT_MAX:
             return (account,)
-        if result is not None and result.error is not None and amount > result.balance:
+        if result is not None and result.error is not None and amount > (result.balance or 0):
             return (account,)
         return (account, to)
 
@@ -68,7 +69,7 @@ class BankModel(Rules[BankOp, BankResult]):
         if ANY in state:
             return self._step_from_any(state, op, result)
         after, answer = _transact(state, op)
-        return None if result is not None and answer != result else after
+        return after if result is None or result in (answer, Bank.censored(op, answer)) else None
 
     def is_read(self, op: BankOp, result: BankResult | None) -> bool:
         """Balance enquiries, transfers to the same account, and what the bank refused or must refuse."""
@@ -86,20 +87,21 @@ class BankModel(Rules[BankOp, BankResult]):
             if op.to == op.account:
                 return ()
             return (BankOp(WITHDRAW, op.account, op.amount), None), (BankOp(DEPOSIT, op.to, op.amount), None)
-        if result.error is not None or result.to_balance is None or op.to == op.account:
+        if result.error is not None or op.to == op.account:
             return ((BankOp(BALANCE, op.account), BankResult(op.account, result.balance)),)
         return (
             (BankOp(WITHDRAW, op.account, op.amount), BankResult(op.account, result.balance)),
             (BankOp(DEPOSIT, op.to, op.amount), BankResult(op.to, result.to_balance)),
         )
 
-    def befores(self, op: BankOp, result: BankResult) -> Iterable[State]:
-        """All balances of `keys(op, result)` in which `op` answers `result`; none: no bank answers like that.
+    def befores(self, op: BankOp, result: BankResult, known: Iterable[Any] = ()) -> Iterable[State]:
+        """Balances of `keys(op, result)` in which `op` answers `result`; none: no bank answers like that.
 
-        The bank decides, we only guess: the balance before is the stated one, or differs from it by the amount.
+        The bank decides, we only guess: the balance before is the stated one, or differs from it by the amount. One
+        that is not stated is among those that are `known`; else an empty or a full account stands for it.
         """
-        stated = {result.balance, *([] if result.to_balance is None else [result.to_balance])}
-        guesses = {balance + change for balance in stated for change in (0, op.amount, -op.amount)}
+        stated = {result.balance, result.to_balance, *known, 0, BANK_BALANCE_MAX}
+        guesses = {one + change for one in stated if one is not None for change in (0, op.amount, -op.amount)}
         balances = sorted(balance for balance in guesses if 0 <= balance <= BANK_BALANCE_MAX)
         width = len(self.keys(op, result))
         return (state for state in product(balances, repeat=width) if self.step(state, op, result) is not None)
@@ -114,9 +116,11 @@ class BankModel(Rules[BankOp, BankResult]):
 
     def _step_from_any(self, state: State, op: BankOp, result: BankResult | None) -> State | None:
         if result is not None:
-            for before in self.befores(op, result):
+            stays_unknown = state[-1] is ANY and (result.balance, result.to_balance)[len(state) - 1] is None
+            for before in self.befores(op, result, state):
                 if all(value is ANY or value == guess for value, guess in zip(state, before, strict=True)):
-                    return self.step(before, op, result)
+                    after = self.step(before, op, result)
+                    return (*after[:-1], ANY) if after and stays_unknown else after
             return None
         # Nobody saw the answer: an account that held anything before holds anything afterwards, and can pay.
         if len(state) == 1:
@@ -170,6 +174,8 @@ class BankModel(Rules[BankOp, BankResult]):
 
     def say_result(self, op: BankOp, result: BankResult) -> str:
         """The balances, or the refusal."""
+        if result.balance is None:
+            return "done" if result.error is None else f"refused: {bank_refusal(op, result)}"
         if result.error is not None:
             return f"balance {result.balance}, refused: {bank_refusal(op, result)}"
         if result.to_balance is not None:

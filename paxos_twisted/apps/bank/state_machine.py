@@ -35,21 +35,21 @@ class BankResult(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """What the teller says."""
 
     account: int
-    balance: int
-    """Of `account`, after the transaction (unchanged when there is an error)."""
+    balance: int | None
+    """Of `account`, after the transaction (unchanged when there is an error). None: whoever paid in is no owner."""
     error: str | None = None
     """Why nothing was done, in a word (see `paxos_twisted.apps.bank.refusals`). unknown: there is no such kind of
     transaction. amount: negative, or too much for one. funds: the account holds less. full: a balance would be too
     large."""
     to_balance: int | None = None
-    """Of the account that TRANSFER paid into, or would have if that were not full; else None."""
+    """Of the account that TRANSFER paid into, or would have if that were not full. Only its owners are told."""
 
 
 ERRORS: Final = (None, "unknown", "amount", "funds", "full")
 """What `BankResult.error` may be. Series tell its place here: thousands of words would take more room than what was
 asked."""
 
-Told = int | tuple[int, int, int | None]
+Told = int | tuple[int | None, int, int | None]
 """What a series tells of a transaction: the balance; where that is not all (balance, place in ERRORS, to_balance)."""
 
 
@@ -90,7 +90,7 @@ class BankSeries(msgspec.Struct, array_like=True, frozen=True, gc=False, forbid_
     @staticmethod
     def brief(result: BankResult) -> Told:
         """The balance, when the transaction has no error and paid into no other account."""
-        if result.error is None and result.to_balance is None:
+        if result.error is None and result.to_balance is None and result.balance is not None:
             return result.balance
         return result.balance, ERRORS.index(result.error), result.to_balance
 
@@ -104,7 +104,7 @@ class BankSeries(msgspec.Struct, array_like=True, frozen=True, gc=False, forbid_
         )
 
 
-def _in_full(account: int, balance: int, error: int, to_balance: int | None) -> BankResult:
+def _in_full(account: int, balance: int | None, error: int, to_balance: int | None) -> BankResult:
     if not 0 <= error < len(ERRORS):
         raise msgspec.ValidationError(f"there is no error {error}")
     return BankResult(account, balance, ERRORS[error], to_balance)
@@ -129,6 +129,15 @@ class Bank(Application):
     def needs(self, op: BankOp) -> Sequence[str]:
         """Everybody may pay in. The rest is for the owners of an account, who have a right with its number."""
         return () if op.kind == DEPOSIT else (f"account {op.account}",)
+
+    def needs_to_see(self, op: BankOp) -> Sequence[str]:
+        """Only its owners see the balance of an account into which somebody pays."""
+        return (f"account {op.to if op.kind == TRANSFER else op.account}",)
+
+    @staticmethod
+    def censored(op: BankOp, result: BankResult) -> BankResult:
+        """Without that balance."""
+        return BankResult(result.account, None if op.kind == DEPOSIT else result.balance, result.error)
 
     def grows(self, op: BankOp) -> bool:
         """What may need another account."""

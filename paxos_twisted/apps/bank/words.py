@@ -88,6 +88,8 @@ class BankSide(ClientSide):
         """The balances, or the refusal."""
         if result.error is not None:
             return f"refused: {visible(bank_refusal(op, result))}"
+        if result.balance is None:
+            return f"account {result.account}: {op.amount} paid in"
         said = f"account {result.account}: balance {result.balance}"
         if result.to_balance is not None:
             said += f", account {op.to}: balance {result.to_balance}"

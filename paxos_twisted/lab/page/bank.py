@@ -90,9 +90,8 @@ class _Visit:
             op = form.op()
             result = await bank.ask(op)
             outcome, text = "done", BANK.say(op, result)
-            balances[result.account] = result.balance
-            if result.to_balance is not None:
-                balances[op.to] = result.to_balance
+            told = (result.account, result.balance), (op.to, result.to_balance)
+            balances = {account: balance for account, balance in told if balance is not None}
         except (Refused, ValueError) as error:
             outcome, text = "refused", str(error)
         except Unknown as error:

@@ -90,7 +90,7 @@ class Model:
             return
         if (is_kept and key in self._forbidden) or not self._may(command.client, ops):
             raise ModelError(f"XO: in slot {slot} a user does what he has no right to [{command!r}: {result!r}]")
-        execute = self.application.apply
+        execute = self._execute
         if isinstance(command, Series):  # all of it here, whatever the slots behind this one hold
             expected = msgspec.msgpack.encode([command.ops.brief(execute(op, command.client)) for op in command.ops])
         else:
@@ -113,11 +113,18 @@ class Model:
             self._rights[number] = ()
             del self._names[change.name]
 
+    def _execute(self, op: Any, client: int) -> Any:
+        application = self.application
+        result = application.apply(op, client)
+        return result if self._has(client, application.needs_to_see(op)) else application.censored(op, result)
+
     def _may(self, client: int, ops: Iterable[Any]) -> bool:
+        return self._has(client, [right for op in ops for right in self.application.needs(op)])
+
+    def _has(self, client: int, needed: Iterable[str]) -> bool:
         number = user_of(client)
         if number and number not in self._names.values():
             return False
-        needed = [right for op in ops for right in self.application.needs(op)]
         return all(any(covers(right, need) for right in self._rights[number]) for need in needed)
 
     def check_read(self, slot: Slot, op: Any, client: int, result: Any) -> None:
@@ -127,7 +134,7 @@ class Model:
             ModelError: it differs.
         """
         if slot == len(self.results) - 1 and not is_refusal(result):
-            expected = self.application.apply(op, client)
+            expected = self._execute(op, client)
             if result != expected or not self._may(client, (op,)):
                 raise ModelError(
                     f"XO: a read after slot {slot} gives something else than the log [{op!r}: {result!r}, {expected!r}]"
