@@ -3,6 +3,7 @@
 import errno
 import sqlite3
 from collections.abc import Iterator, Sequence
+from contextlib import closing
 from pathlib import Path
 
 from paxos_twisted.core.records import SnapshotTaken
@@ -93,6 +94,19 @@ def note(path: Path, name: str, row: bytes) -> None:
         connection.execute(SET_META, (name, row))
     finally:
         connection.close()
+
+
+def make_whole(path: Path) -> None:
+    """Let a database that nobody uses need its write-ahead file no more. Closing it does the same, but keeps to itself
+    that the disk was full.
+
+    Raises:
+        sqlite3.Error: the disk failed or is full.
+    """
+    with closing(sqlite3.connect(path, isolation_level=None)) as connection:
+        connection.execute("PRAGMA locking_mode = EXCLUSIVE")
+        connection.execute("PRAGMA synchronous = FULL")
+        checkpoint(connection)
 
 
 def read_who(path: Path) -> tuple[About, bytes]:

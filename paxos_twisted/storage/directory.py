@@ -74,6 +74,7 @@ def create(path: Path, cluster: str, node: NodeId, first: FirstState | None = No
         database.create(unfinished, seal_about(seal.about), seal.seal_last(Last()))
         if first is not None:
             database.begin_with(unfinished, seal, first.taken, first.pieces)
+        database.make_whole(unfinished)
         unfinished.rename(path / DATABASE)
         sync_directory(path)
         sync_directory(path.parent)
@@ -115,7 +116,9 @@ def enter_epoch(path: Path, cluster: str, node: NodeId, identity: str, standing:
         database.begin_with(unfinished, seal, first.taken, first.pieces)
         placed = msgspec.structs.replace(standing, place=standing.place or place_of(unfinished))
         database.note(unfinished, "standing", seal.seal_standing(placed))
-        # What is in the old write-ahead file is in the old log, too. The new log must not find it.
+        database.make_whole(unfinished)
+        # The new log must not find the old write-ahead file. After a crash the old log must not miss it.
+        database.make_whole(path / DATABASE)
         (path / WAL).unlink(missing_ok=True)
         sync_directory(path)
         unfinished.rename(path / DATABASE)

@@ -1,12 +1,14 @@
 """A data directory goes from one epoch to the next all at once."""
 
+import shutil
 import sqlite3
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
+from stores import NODE, new_store, recovered_from, snapshot, taken, voted
 from stores import PIECES as ROWS
-from stores import new_store, recovered_from, snapshot, taken, voted
 
 from paxos_twisted.core.command import Seat
 from paxos_twisted.core.records import Bridge, Promised, SnapshotTaken
@@ -77,6 +79,20 @@ def test_a_crash_on_the_way_leaves_the_old_epoch(tmp_path: Path, monkeypatch: py
     assert store.join(60)
     enter_epoch(tmp_path / "data", "demo", TWO, identity, Standing(epoch=1), FIRST)
     assert standing_of(tmp_path / "data").epoch == 1
+
+
+def test_a_crash_at_the_last_moment_loses_nothing_of_the_write_ahead_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A store that is closed on a full disk leaves that file, as a killed one does."""
+    store = new_store(tmp_path / "live")
+    store.write(Promised(5))
+    shutil.copytree(tmp_path / "live", tmp_path / "data")
+    store.close()
+    with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
+        patch.setattr(Path, "rename", Mock(side_effect=KeyboardInterrupt))
+        enter_epoch(tmp_path / "data", "demo", NODE, "same", Standing(epoch=1), FIRST)
+    assert recovered_from(tmp_path / "data").records == [Promised(5)]
 
 
 BRIDGE = Bridge(Slot(9), ((Slot(10), 10, b"commands"),), Standing(is_member=True, epoch=1, begins=Slot(19)))

@@ -11,6 +11,7 @@ from queue import SimpleQueue
 from threading import Event
 from typing import Any
 
+import msgspec
 import pytest
 from stores import (
     CLUSTER,
@@ -30,7 +31,20 @@ from paxos_twisted.core.records import Promised, Reached, Record, SnapshotPiece,
 from paxos_twisted.core.standing import Standing
 from paxos_twisted.formats import NEWEST
 from paxos_twisted.limits import BALLAST_BYTES, DISK_FULL_BYTES, DISK_RESERVE_BYTES, LIMITS, PIECE_READS_MAX
-from paxos_twisted.storage.directory import BALLAST, DATABASE, Lock, create, owner_of, place_of, size_of, told_by
+from paxos_twisted.storage import database
+from paxos_twisted.storage.directory import (
+    BALLAST,
+    DATABASE,
+    FirstState,
+    Lock,
+    create,
+    enter_epoch,
+    free_bytes_at,
+    owner_of,
+    place_of,
+    size_of,
+    told_by,
+)
 from paxos_twisted.storage.errors import StoreForeign, StoreLocked, StoreMissing, StoreNotEmpty, StoreOverflow
 from paxos_twisted.storage.metrics import COMMIT_BUCKETS_S, StoreMetrics
 from paxos_twisted.storage.seal import About, seal_about
@@ -320,6 +334,34 @@ def test_the_log_goes_on_when_another_program_takes_all_space_again_and_again(sm
     assert size_of(data / BALLAST) == BALLAST_BYTES
     store.close()
     assert recovered_from(data).records == [*records, voted(10_000)]
+
+
+def too_large(disk: Path) -> FirstState:
+    """SQLite has room for it in the write-ahead file. It says nothing when it closes, and cannot copy it from there."""
+    pieces = [msgspec.msgpack.encode([(0, 1, bytes(2**20))])] * (free_bytes_at(disk) * 2 // 3 // 2**20)
+    return FirstState(taken(7, pieces), pieces)
+
+
+def test_a_restore_without_room_says_so(small_disk: Path) -> None:
+    with pytest.raises(sqlite3.Error, match="disk is full"):
+        create(small_disk / "data", CLUSTER, NODE, too_large(small_disk))
+
+
+def test_half_a_log_never_replaces_the_old_one(small_disk: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def note_with_room(*given: Any, note: Any = database.note) -> None:
+        (small_disk / "other").unlink()
+        note(*given)
+
+    data = small_disk / "data"
+    store = new_store(data)
+    store.write(voted(0))
+    store.close()
+    (small_disk / "other").write_bytes(bytes(2**20))
+    (data / BALLAST).unlink()
+    monkeypatch.setattr(database, "note", note_with_room)
+    with suppress(sqlite3.Error):
+        enter_epoch(data, CLUSTER, NODE, "same", Standing(epoch=1), too_large(small_disk))
+    assert recovered_from(data).records == [voted(0)]
 
 
 def test_an_idle_store_notices_that_there_is_room_again(tmp_path: Path) -> None:
