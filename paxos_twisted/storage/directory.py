@@ -74,6 +74,7 @@ def create(path: Path, cluster: str, node: NodeId, first: FirstState | None = No
         database.create(unfinished, seal_about(seal.about), seal.seal_last(Last()))
         if first is not None:
             database.begin_with(unfinished, seal, first.taken, first.pieces)
+        database.note(unfinished, "standing", seal.seal_standing(Standing(place=place_of(unfinished))))
         database.make_whole(unfinished)
         unfinished.rename(path / DATABASE)
         sync_directory(path)

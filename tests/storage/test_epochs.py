@@ -13,7 +13,8 @@ from stores import PIECES as ROWS
 from paxos_twisted.core.command import Seat
 from paxos_twisted.core.records import Bridge, Promised, SnapshotTaken
 from paxos_twisted.core.replicated import digest_of
-from paxos_twisted.core.standing import Standing
+from paxos_twisted.core.standing import Standing, standing_in
+from paxos_twisted.formats import OLDEST
 from paxos_twisted.storage import database, directory
 from paxos_twisted.storage.directory import FirstState, create, enter_epoch, place_of, standing_of
 from paxos_twisted.storage.sqlite_store import SqliteStore
@@ -93,6 +94,20 @@ def test_a_crash_at_the_last_moment_loses_nothing_of_the_write_ahead_file(
         patch.setattr(Path, "rename", Mock(side_effect=KeyboardInterrupt))
         enter_epoch(tmp_path / "data", "demo", NODE, "same", Standing(epoch=1), FIRST)
     assert recovered_from(tmp_path / "data").records == [Promised(5)]
+
+
+def test_a_copy_of_a_new_data_directory_is_one_in_its_first_epoch(tmp_path: Path) -> None:
+    """It was made while the node was a learner. The original may have voted since."""
+    seats = (Seat(TWO, "db2:7101", "", create(tmp_path / "data", "demo", TWO)),)
+    shutil.copytree(tmp_path / "data", tmp_path / "copy")
+    for path, is_member in (tmp_path / "data", True), (tmp_path / "copy", False):
+        place = place_of(path / directory.DATABASE)
+        assert standing_in(1, seats, TWO, standing_of(path), place).is_member is is_member
+
+
+def test_a_restored_data_directory_tells_the_format_of_its_backup(tmp_path: Path) -> None:
+    create(tmp_path, "demo", TWO, FIRST._replace(format=OLDEST))
+    assert directory.told_by(tmp_path)[0] == OLDEST
 
 
 BRIDGE = Bridge(Slot(9), ((Slot(10), 10, b"commands"),), Standing(is_member=True, epoch=1, begins=Slot(19)))
