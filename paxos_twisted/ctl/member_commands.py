@@ -174,11 +174,14 @@ def _set(settings: Settings, config: Config, statuses: Statuses, wait: float, no
         else:
             fail(f"node {node.id} is to become a member, but does not answer ({status}): start it first", EXIT_UNKNOWN)
         wanted.append(MemberStatus(node.id, str(node.address), str(node.http or ""), identity))
-    if wanted == newest.members:
+    # Who has forgotten something gets the state anew in the next epoch, also if it keeps its data directory.
+    shut_out = {node for node in nodes if _is_shut_out(statuses.get(node), newest)}
+    if wanted == newest.members and not shut_out:
         click.echo("nothing to do: these are the members", err=True)
         return
     up = [node for node in nodes if isinstance(statuses.get(node), NodeStatus)]
-    staying = [member.node for member in wanted if member.node in up and known.get(member.node) == member.identity]
+    able = set(up) - shut_out
+    staying = [member.node for member in wanted if member.node in able and known.get(member.node) == member.identity]
     if len(staying) < min(len(wanted) // 2 + 1, len(newest.members)):
         fail(
             f"of the new members only {', '.join(map(str, staying)) or 'none'} run and have the data: if one of them "
@@ -189,6 +192,10 @@ def _set(settings: Settings, config: Config, statuses: Statuses, wait: float, no
     _wait_for_learners({node: apis[node] for node in up if node not in staying}, deadline)
     _take_snapshots({NodeId(node): apis[NodeId(node)] for node in staying}, (time.monotonic() + deadline) / 2)
     _change(config, settings, newest, wanted, len(up), deadline, newest.format)
+
+
+def _is_shut_out(status: NodeStatus | NodeError | None, newest: NodeStatus) -> bool:
+    return isinstance(status, NodeStatus) and (status.role, status.epoch) == ("forgotten", newest.epoch)
 
 
 def _wait_for_learners(apis: dict[NodeId, NodeApi], deadline: float) -> None:

@@ -1,6 +1,7 @@
 """Members change in a cluster of real processes."""
 
 import json
+import shutil
 from pathlib import Path
 
 import pytest
@@ -40,3 +41,28 @@ def test_a_new_node_learns_first_and_a_removed_one_sends_clients_on(tmp_path: Pa
         only_old = ["--nodes", cluster.config.node(ONE).address, "--cluster", "local"]
         identity = ["--identity", cluster.config.certs / "operator.crt"]
         assert succeed("bankclient", *only_old, *identity, "balance", 17) == "account 17: balance 200\n"
+
+
+def test_a_node_with_an_old_copy_of_its_data_is_let_in_as_it_says(tmp_path: Path) -> None:
+    with LocalCluster.create(tmp_path / "cluster") as cluster:
+        env = {"PAXOS_CONFIG": str(cluster.config.path)}
+        data = cluster.config.node(THREE).data_dir
+
+        def refusal() -> str:
+            status = cluster.statuses()[THREE]
+            return status.not_ready if isinstance(status, NodeStatus) else ""
+
+        shutil.copytree(data, tmp_path / "copy")
+        cluster.start()
+        cluster.wait_ready()
+        succeed("bankclient", "deposit", 17, 100, env=env)
+        cluster.stop(THREE)
+        shutil.rmtree(data)
+        (tmp_path / "copy").rename(data)
+        cluster.start(THREE)
+        cluster.until(lambda: "type: paxosctl members set" in refusal(), 60, "node 3 is not refused")
+        upkeep.join(cluster)
+        assert "may not take part" not in refusal()
+        cluster.wait_ready()
+        cluster.kill(ONE)
+        assert succeed("bankclient", "balance", 17, env=env) == "account 17: balance 100\n"
