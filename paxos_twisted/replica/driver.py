@@ -135,6 +135,7 @@ class Driver:
         self.is_ordered = own_part is None
         """All replicas apply all commands in one order."""
         self._own_part = own_part
+        self._first_applied = state.applied
         self.backlog = Backlog(state.application, self._decode)
         """What the engine has given out and the state does not have yet."""
         self.writes = Writes(disk, last_record, shell.flush_soon, limits)
@@ -457,8 +458,8 @@ class Driver:
 
     def photograph(self, then: Callable[[Picture], None]) -> None:
         """Take a picture with which another node can go on: it has the engine's own part."""
-        part = self.state.engine_part  # who takes no part has what the snapshot had
-        if self._own_part is not None and self.participation.takes_part:
+        part = self.state.engine_part  # who has taken no part has what the snapshot had
+        if self._own_part is not None and (self.participation.takes_part or self.state.applied != self._first_applied):
             part = self._own_part.snapshot_part()
 
         def take() -> None:

@@ -11,6 +11,8 @@ import pytest
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, WITHDRAW, Bank, BankOp, BankSeries
 from paxos_twisted.core.command import Command, Series
 from paxos_twisted.core.engine import DecidedRun, DiskState, LinkState
+from paxos_twisted.core.epaxos.replica import EPaxos
+from paxos_twisted.core.epaxos.settings import Settings as EPaxosSettings
 from paxos_twisted.core.events import ApplicationFailed, Event
 from paxos_twisted.core.multipaxos import MultiPaxos, Settings
 from paxos_twisted.core.multipaxos.messages import Accept, HeartbeatReply, HeartbeatRequest, Learn, Promise
@@ -509,6 +511,28 @@ def test_a_snapshot_that_cannot_be_read_is_fetched_from_another_node_and_replace
     driver.on_request(msgspec.msgpack.encode(request), request)
     cluster.run(2000)
     assert driver.snapshots.newest.slot > taken.slot, "the unreadable one was kept"
+
+
+def test_a_replica_that_was_shut_out_gives_its_state_with_all_that_it_has_executed() -> None:
+    """Whoever goes on with that state would execute it again."""
+    node, bank = MEMBERS[0], Bank()
+    cluster = Instant()
+    world = cluster.worlds[node]
+    engine = EPaxos(node, (node,), EPaxosSettings(), random.Random(0), application=bank)
+    driver = Driver(
+        node=node, engine=engine, state=ReplicatedState(bank, 10**6, is_ordered=False), disk=world, network=world,
+        clients=world, shell=world, addresses={node: "host:1"}, snapshot_every=10**9,
+    )  # fmt: skip
+    cluster.drivers = {node: driver}
+    cluster.messages.clear()
+    cluster.run(1000)
+    driver.on_request(*command(1))
+    cluster.run(100)
+    assert driver.state.applied == 0
+    driver.participation.leave("it has forgotten something")
+    parts: list[bytes] = []
+    driver.photograph(lambda picture: parts.append(picture._engine_part))
+    assert parts == [engine.snapshot_part()]
 
 
 def runs_behind(slot: int, world: World) -> list[tuple[int, int]]:
