@@ -66,10 +66,12 @@ class Standing(msgspec.Struct, array_like=True, frozen=True, kw_only=True, tag=1
         return self.is_member or self.place == A_COPY
 
 
-def standing_in(epoch: int, seats: tuple[Seat, ...], node: NodeId, old: Standing, place: str) -> Standing:
-    """What the data directory of `node`, which says `old` until now, says in the next epoch. A copy of one that took
-    part may have a newer original, which is in that epoch already: all others have to say that it is not."""
-    is_member = any(seat.node == node for seat in seats)
+def standing_in(
+    epoch: int, seats: tuple[Seat, ...], node: NodeId, identity: str, old: Standing, place: str
+) -> Standing:
+    """What the data directory `identity` of `node`, which says `old` until now, says in the next epoch. A copy may have
+    a newer original, which is in that epoch already: all others have to say that it is not."""
+    is_member = any((seat.node, seat.identity) == (node, identity) for seat in seats)
     is_copy = old.place not in ("", place)
     return Standing(
         founders=tuple(sorted((seat.node, seat.identity) for seat in seats)),

@@ -145,7 +145,7 @@ class Epochs(Service):
         parts.driver.reads.give_up()
         self._is_told = False
         old = msgspec.structs.replace(participation.standing, rescue=epoch.rescue)
-        return standing_in(epoch.number, epoch.seats, node, old, participation.place)
+        return standing_in(epoch.number, epoch.seats, node, participation.identity, old, participation.place)
 
     async def _start_anew(self, parts: Parts, standing: Standing, state: Callable[[], FirstState]) -> None:
         node, identity = self._node, parts.driver.participation.identity

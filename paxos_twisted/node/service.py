@@ -294,7 +294,7 @@ class NodeService(MultiService):
             parts.clients.feeds.on_installed()
         if self.store.is_full:
             self.inputs.on_disk(DiskState.FULL)
-        parts.links.start()
+        self._dial(parts)
         self.inputs.call(arrive, parts.driver, before.driver.participation.standing, int(time.monotonic() * 1000))
         if self._tune:
             self.reactor.callLater(COLLECT_S, gc.collect)
@@ -311,13 +311,19 @@ class NodeService(MultiService):
         listen = self.config.node(self.node).listen
         self._listener = Listener(self.connections, parts.links, parts.clients)
         self.port = self._listen(listen)
-        parts.links.start()
+        self._dial(parts)
         self.events.on_started()
         self._tick.start(TICK_MS / 1000).addErrback(lambda failure: self.fail("the clock stopped", failure))
         log.info(
             "node {node} listens on {listen}; its log ends with record {seq}, its snapshot with slot {slot}",
             node=self.node, listen=str(listen), seq=recovered.last_seq, slot=recovered.last.snapshot,
         )  # fmt: skip
+
+    def _dial(self, parts: Parts) -> None:
+        """Unless another data directory has this node's id now: peers keep one stream for each id."""
+        participation = parts.driver.participation
+        if dict(participation.standing.founders).get(self.node) in (None, participation.identity):
+            parts.links.start()
 
     # From one epoch to the next: the inputs are stopped, see `paxos_twisted.node.epochs`
 

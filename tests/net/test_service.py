@@ -21,6 +21,7 @@ from paxos_twisted.core.engine import DiskState
 from paxos_twisted.core.multipaxos.messages import Learn, Prepare
 from paxos_twisted.net import dial
 from paxos_twisted.net.faults import FaultError
+from paxos_twisted.net.link import Phase
 from paxos_twisted.node import watch
 from paxos_twisted.node.extras import NO_EXTRAS, Extras
 from paxos_twisted.node.orders import Orders
@@ -500,6 +501,26 @@ def test_a_node_that_has_left_still_has_the_state_after_a_restart(cluster: Clust
     cluster.start(leader)
     cluster.pump(lambda: cluster.nodes[leader].parts)
     assert first_state(cluster.nodes[leader].inputs.driver.state) == before
+
+
+def test_a_node_whose_id_goes_to_another_data_directory_leaves_the_members_alone(cluster: Cluster) -> None:
+    """It moves to another machine, and still runs on the old one."""
+    cluster.start(1, 2, 3, first_start=True)
+    cluster.until_ready()
+    leader = cluster.nodes[cluster.leader]
+    old = cluster.nodes[leader.node % 3 + 1]
+    seats = tuple(
+        Seat(one.node, f"{HOST}:1", "", "new")
+        if one is old
+        else Seat(one.node, str(one.config.node(one.node).address), "", one.inputs.driver.participation.identity)
+        for one in cluster.nodes.values()
+    )
+    leader.inputs.call(leader.inputs.driver.seal, seats)
+    cluster.pump(lambda: all(one.inputs.driver.state.epoch == 1 for one in cluster.nodes.values()))
+    assert "a member with another data directory" in str(old.ready())
+    assert old.parts is not None
+    assert {link.phase for link in old.parts.links.links.values()} == {Phase.STOPPED}
+    cluster.pump(lambda: leader.ready() is None)
 
 
 def test_a_disk_that_fails_between_two_epochs_stops_the_node(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -102,7 +102,7 @@ def test_a_copy_of_a_new_data_directory_is_one_in_its_first_epoch(tmp_path: Path
     shutil.copytree(tmp_path / "data", tmp_path / "copy")
     for path, is_member in (tmp_path / "data", True), (tmp_path / "copy", False):
         place = place_of(path / directory.DATABASE)
-        assert standing_in(1, seats, TWO, standing_of(path), place).is_member is is_member
+        assert standing_in(1, seats, TWO, seats[0].identity, standing_of(path), place).is_member is is_member
 
 
 def test_a_restored_data_directory_tells_the_format_of_its_backup(tmp_path: Path) -> None:

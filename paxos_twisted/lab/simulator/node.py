@@ -511,8 +511,8 @@ class SimNode:
         state.pass_seal(seal)
         first = first_state(state)
         self.invariants.on_copied(self.node, state.applied, first.taken.digest)
-        before = driver.participation.standing
-        standing = standing_in(seal.epoch + 1, seal.members, self.node, before, self.disk.place)
+        before, identity = driver.participation.standing, driver.participation.identity
+        standing = standing_in(seal.epoch + 1, seal.members, self.node, identity, before, self.disk.place)
         self.driver = None  # nobody asks this process anything more
         self._later(int(self._rng.random() * 20), self._leave_epoch, driver, standing, first)
 
@@ -568,7 +568,8 @@ class SimNode:
         format_no = other.disk.format_no
         if not self._knows(format_no):
             return
-        standing = standing_in(epoch, seats, self.node, driver.participation.standing, self.disk.place)
+        before, identity = driver.participation.standing, driver.participation.identity
+        standing = standing_in(epoch, seats, self.node, identity, before, self.disk.place)
 
         def take(picture: Picture) -> None:
             pieces = []
