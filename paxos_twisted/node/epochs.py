@@ -36,7 +36,7 @@ from paxos_twisted.replica.tail import Ended, Place, Tail
 from paxos_twisted.storage.archive import Passage, PassageError
 from paxos_twisted.storage.backup import Backup, BackupError
 from paxos_twisted.storage.directory import FirstState, enter_epoch, first_state, is_full
-from paxos_twisted.types import NodeId
+from paxos_twisted.types import NO_SLOT, NodeId
 
 if TYPE_CHECKING:
     from paxos_twisted.node.service import NodeService
@@ -163,7 +163,7 @@ class Epochs(Service):
                         raise
                 if not is_told:
                     is_told = True
-                    log.warn("the disk is full: the next epoch begins here when there is room for a copy of the state")
+                    log.warn("the disk is full: the next epoch begins here when there is room for the state twice")
                 await deferLater(cast(IReactorTime, node.reactor), LOOK_S)
             node.application.format = first.format
 
@@ -222,6 +222,7 @@ class Epochs(Service):
         if not learner.has_state:
             apis = self._apis_at(standing.seats)
             seen = [status for status in all_statuses(apis).values() if isinstance(status, NodeStatus)]
+            seen = [status for status in seen if status.cluster == self._node.config.shared.cluster]
             found = _newest(seen, apis, standing, identity, place)
             if not standing.founders and (found is None or found.state is None):
                 learner.begin(seen, identity)
@@ -257,7 +258,7 @@ def _newest(
     ]
     if not seen:
         return None
-    newest = max(seen, key=lambda status: (status.epoch, status.applied))
+    newest = max(seen, key=lambda status: (status.epoch, status.ready, status.applied))
     epoch = Epoch(newest.epoch, newest.seats, newest.rescue)
     if identity not in [seat.identity for seat in epoch.seats]:
         return Found(epoch)
@@ -269,7 +270,7 @@ def _newest(
     except (NodeError, BackupError) as error:
         log.warn("node {node} cannot give its state: {error}", node=newest.node, error=error)
         return None
-    if backup.head.epoch != epoch.number:
+    if backup.head.epoch != epoch.number or backup.head.slot == NO_SLOT:  # or it has lost its snapshot
         return None
     taken = SnapshotTaken(backup.head.slot, len(pieces), backup.digest)
     return Found(epoch, FirstState(taken, pieces, backup.head.format), _rest(api, place))
