@@ -22,7 +22,7 @@ PIP := $(BIN)/python -m pip --disable-pip-version-check --no-input
 # Where this is set, as in many containers, every program compiles its modules anew, and pytest all tests: 10 s a process.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help setup demo test test-lab unit lint sim mutants golden soak bench alone engines fuzz pictures gallery wheel clean
+.PHONY: help setup demo test test-lab test-pages unit lint sim mutants golden soak bench alone engines fuzz pictures gallery wheel clean
 
 help: ## list these commands
 	@echo "make demo   is the place to start: a bank that survives the death of its leader. All commands:"
@@ -66,6 +66,9 @@ test: lint ## lint, types, unit, integration and simulation tests (14 minutes)
 
 test-lab: $(VENV)/.lab ## check the playbooks, and run them on virtual machines if root and packages are there (20 minutes)
 	@$(BIN)/pytest --durations 10 tests/playbooks
+
+test-pages: $(VENV)/.lab ## type what the pages say about machines, on virtual ones (20 minutes)
+	@$(BIN)/pytest tests/playbooks/pages_on_machines.py
 
 unit: $(READY) ## only the tests that open no port and start no process
 	@$(BIN)/pytest -m 'not integration and not simulation and not lab'
