@@ -39,7 +39,7 @@ def members(settings: Settings, /, action: str, nodes: tuple[int, ...], wait: fl
     """Show who belongs to the cluster, or change it.
 
     \b
-      paxosctl members              who belongs to it, and how far everybody is
+      paxosctl members              who belongs to it, since when, and how far everybody is
       paxosctl members set          from now on these are the nodes of the configuration
       paxosctl members add 4 5      these nodes of the configuration, too
       paxosctl members remove 4 5   all but these
@@ -78,25 +78,36 @@ def _show(settings: Settings, config: Config, statuses: Statuses) -> NoReturn:
     learners = {
         node: status.learner for node, status in statuses.items() if isinstance(status, NodeStatus) and status.learner
     }
+    since_ms = {member.node: _since_ms(member, statuses) for member in newest.members}
     if settings.is_json:
-        print_json({"epoch": newest.epoch, "members": newest.members, "learners": learners})
+        print_json({"epoch": newest.epoch, "members": newest.members, "since_ms": since_ms, "learners": learners})
         raise SystemExit(EXIT_OK)
     table = Table(box=None, pad_edge=False, header_style="dim")
-    for name in ("node", "address", "part", "slots", "up", ""):
-        table.add_column(name, justify="left" if name in ("address", "part", "") else "right")
+    for name in ("node", "address", "part", "since", "slots", "up", ""):
+        table.add_column(name, justify="right" if name in ("node", "slots", "up") else "left", no_wrap=bool(name))
     members = {NodeId(member.node): member for member in newest.members}
     for node in sorted({*members, *learners}):
         member, status = members.get(node), statuses.get(node, NodeError("not in this configuration"))
         address = str(config.node(node).address) if member is None else member.address
+        date_ms = since_ms.get(node)
+        since = "" if date_ms is None else time.strftime("%Y-%m-%d %H:%M", time.localtime(date_ms / 1000))
         if isinstance(status, NodeError):
-            table.add_row(str(node), address, "vote", "", "", str(status))
+            table.add_row(str(node), address, "vote", since, "", "", str(status))
             continue
         part, applied, word = "vote", status.applied, status.not_ready or status.role
         if status.learner is not None:
             part, applied, word = "learner", status.learner.applied, f"{_progress(status.learner)}; is no member yet"
         elif member is None or status.epoch != newest.epoch or status.identity != member.identity:
             part, word = "none", "is no member with its present data directory"
-        table.add_row(str(node), address, part, f"{applied + 1:,}", duration(status.uptime_s), word)
+        table.add_row(
+            str(node),
+            address,
+            part,
+            since if part == "vote" else "",
+            f"{applied + 1:,}",
+            duration(status.uptime_s),
+            word,
+        )
     console = Console(markup=False, highlight=False)
     may_fail = (len(newest.members) - 1) // 2
     size = len(newest.members)
@@ -106,6 +117,16 @@ def _show(settings: Settings, config: Config, statuses: Statuses) -> NoReturn:
     if known > newest.format:
         console.print(f"\nAll of them know what is new in format {known}. To use it, type: paxosctl members upgrade")
     raise SystemExit(EXIT_OK)
+
+
+def _since_ms(member: MemberStatus, statuses: Statuses) -> int | None:
+    """Its own word; if it is away, that of whoever has known it longest."""
+    told = {
+        node: status.since_ms[str(member.node)]
+        for node, status in statuses.items()
+        if isinstance(status, NodeStatus) and member in status.members and str(member.node) in status.since_ms
+    }
+    return told.get(NodeId(member.node), min(told.values(), default=None))
 
 
 def _format_of_all(newest: NodeStatus, statuses: Statuses) -> int:

@@ -30,8 +30,10 @@ from paxos_twisted.formats import problem_of
 from paxos_twisted.net.reactor import DelayedCall
 from paxos_twisted.node.assemble import Parts
 from paxos_twisted.node.learner import Learner, passage_behind
+from paxos_twisted.node.since import Since
 from paxos_twisted.observe.node_api import LearnerStatus, NodeApi, NodeError, NodeStatus, all_statuses, apis_of
 from paxos_twisted.replica.bridge import cross
+from paxos_twisted.replica.inputs import Inputs
 from paxos_twisted.replica.tail import Ended, Place, Tail
 from paxos_twisted.storage.archive import Passage, PassageError
 from paxos_twisted.storage.backup import Backup, BackupError
@@ -81,6 +83,7 @@ class Epochs(Service):
         self.ended: tuple[Ended, ...] = ()
         """What archives may still want from before the members changed."""
         self._node = node
+        self._since = Since(node.config.node(node.node).data_dir)
         self._learner = Learner(node.config.shared, self._apis_at)
         self._is_told = False  # of a newer epoch, by a peer that may have no majority without this node
         self._next: DelayedCall | None = None  # None while it looks
@@ -101,6 +104,15 @@ class Epochs(Service):
         """For /status."""
         parts = self._node.parts
         return self._learner.status if parts is not None and not parts.driver.participation.standing.founders else None
+
+    def since_ms(self) -> dict[str, int]:
+        """Since when each member is one, by its id. For /status."""
+        if self._node.parts is None:
+            return {}
+        members = self._node.parts.driver.participation.standing.founders
+        if self._since.note(identity for _, identity in members):
+            self._in_thread(self._since.save)
+        return {str(node): self._since.dates_ms[identity] for node, identity in members}
 
     def on_sealed(self, seal: Seal) -> None:
         """The cluster goes on with other members, from the state as it is now. Nothing may change that any more."""
@@ -189,6 +201,7 @@ class Epochs(Service):
     def _look(self) -> None:
         """See whether the members have changed without this node."""
         parts, is_told, self._is_told, self._next = self._node.parts, self._is_told, False, None
+        self.since_ms()  # notes who is new
         if parts is None or self._node.inputs.is_stopped:
             self._look_in(SOON_S)
         elif parts.driver.participation.takes_part and not (is_told or parts.links.is_in_other_epoch):

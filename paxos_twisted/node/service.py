@@ -528,6 +528,7 @@ class NodeService(MultiService):
                 findings=self.findings,
                 state_hash=state_hash,
                 learner=self.epochs.learner_status(),
+                since_ms=self.epochs.since_ms(),
             )
         )
 

@@ -61,6 +61,7 @@ def status(
     findings: list[str],
     state_hash: StateHash,
     learner: LearnerStatus | None,
+    since_ms: dict[str, int],
 ) -> dict[str, Any]:
     """The JSON of /status: what driver and engine say of themselves, and what only the shell knows."""
     driver, links, clients = parts.driver, parts.links, parts.clients
@@ -107,6 +108,7 @@ def status(
         "newest_format": NEWEST,
         "rescue": driver.participation.standing.rescue,
         "members": _members(config, driver),
+        "since_ms": since_ms,
         "learner": learner,
         "findings": [*findings, *driver.participation.problems(), *links.rejections()],
     }

@@ -180,6 +180,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
     rescue: str = ""
     """Date and a random word of the last rescue; empty: there was none."""
     members: list[MemberStatus] = []
+    since_ms: dict[str, int] = {}
+    """When this node has first seen each of them as a member, since 1970, by their ids."""
     learner: LearnerStatus | None = None
     """None: its data directory is not a new one."""
 

@@ -21,6 +21,10 @@ def test_a_new_node_learns_first_and_a_removed_one_sends_clients_on(tmp_path: Pa
     with LocalCluster.create(tmp_path) as cluster:
         env = {"PAXOS_CONFIG": str(cluster.config.path)}
 
+        def since_ms() -> dict[str, int]:
+            told = json.loads(upkeep.paxosctl(cluster.config.path, "--output", "json", "members"))
+            return dict(told["since_ms"])
+
         def has_learned() -> bool:
             seen = {node: status for node, status in cluster.statuses().items() if isinstance(status, NodeStatus)}
             learner = seen[THREE].learner if THREE in seen else None
@@ -34,8 +38,13 @@ def test_a_new_node_learns_first_and_a_removed_one_sends_clients_on(tmp_path: Pa
             cluster.until(has_learned, 60, "node 3 does not learn")
         rows = [line.split() for line in succeed("paxosctl", "members", env=env).splitlines()[-3:]]
         assert [row[2] for row in rows] == ["vote", "vote", "learner"]
+        before = since_ms()
 
         upkeep.join(cluster)
+        cluster.restart(ONE)
+        cluster.wait_ready()
+        after = since_ms()
+        assert before["1"] == after["1"] < after["3"] > before["3"]
         told = json.loads(upkeep.paxosctl(cluster.config.path, "--output", "json", "members", "remove", 1, 2))
         assert ([member["node"] for member in told["members"]], told["learners"]) == ([3], {})
         only_old = ["--nodes", cluster.config.node(ONE).address, "--cluster", "local"]
