@@ -79,12 +79,12 @@
       register: destroy_commands
       changed_when: destroy_commands.stdout | length > 0
 
-    - name: Make no more backups
+    - name: Make no more backups, and follow the members no more
       ansible.builtin.systemd_service:
         name: "{{ item }}"
         enabled: false
         state: stopped
-      loop: [paxos-backup.timer, paxos-backup-trial.timer]
+      loop: [paxos-backup.timer, paxos-backup-trial.timer, paxos-targets.service]
       register: destroy_timer
       failed_when: destroy_timer is failed and 'Could not find' not in destroy_timer.msg
 
@@ -100,6 +100,7 @@
         - /etc/systemd/system/paxos-backup.timer
         - /etc/systemd/system/paxos-backup-trial.service
         - /etc/systemd/system/paxos-backup-trial.timer
+        - /etc/systemd/system/paxos-targets.service
         - /usr/local/lib/paxos-backup
         - /usr/local/lib/paxos-backup-trial
         - /var/lib/prometheus/node-exporter/paxos_backup.prom

@@ -2,27 +2,21 @@
 
 The configuration of Prometheus is the same everywhere; what differs stands in the folder `targets` next to it, and
 Prometheus reads a changed file by itself. Each target carries the labels `cluster` and `node`, which rules and
-dashboards rely on.
+dashboards rely on. `paxosctl targets` writes the same, and follows changes of members.
 """
 
 import sys
 from pathlib import Path
 
 import click
-import yaml
 
 from paxos_twisted.config.config import Config, ConfigError, load
+from paxos_twisted.ctl.targets import pages_of, targets_text
 
 
 def targets(config: Config) -> str:
     """The targets of a cluster's nodes, as a file for `file_sd_configs`. Nodes without HTTP are left out."""
-    cluster = config.shared.cluster
-    entries = [
-        {"targets": [str(node.http)], "labels": {"cluster": cluster, "node": str(node.id)}}
-        for node in config.nodes
-        if node.http is not None
-    ]
-    return f"# Nodes of cluster {cluster}.\n" + yaml.safe_dump(entries, sort_keys=False)
+    return targets_text(config.shared.cluster, pages_of(config))
 
 
 @click.command(help=(__doc__ or "").partition("\n")[0])

@@ -37,6 +37,7 @@ from paxos_twisted.ctl.member_commands import members
 from paxos_twisted.ctl.program import Program
 from paxos_twisted.ctl.rescue import rescue
 from paxos_twisted.ctl.screens import STYLES, checks_table, cluster_screen
+from paxos_twisted.ctl.targets import targets
 from paxos_twisted.ctl.trace import film as film_of
 from paxos_twisted.ctl.trace import show as show_way
 from paxos_twisted.ctl.trace import tell
@@ -98,6 +99,7 @@ cli.add_command(restore)
 cli.add_command(export)
 cli.add_command(rescue)
 cli.add_command(members)
+cli.add_command(targets)
 cli.add_command(users)
 cli.add_command(audit)
 cli.add_command(live)

@@ -50,11 +50,11 @@ from paxos_twisted.node.extras import NO_EXTRAS, Extras
 from paxos_twisted.node.front_door import FrontDoor
 from paxos_twisted.node.live import Live
 from paxos_twisted.node.orders import Orders
-from paxos_twisted.node.status import not_ready, refresh, refresh_disk, status
+from paxos_twisted.node.status import members_page, not_ready, refresh, refresh_disk, status
 from paxos_twisted.node.tape import Tape
 from paxos_twisted.observe.events import Events
 from paxos_twisted.observe.families import Labels
-from paxos_twisted.observe.http import make_site
+from paxos_twisted.observe.http import Page, make_site
 from paxos_twisted.observe.metrics import Metrics, new_registry
 from paxos_twisted.observe.notify import LagProbe, Notifier, Watchdog
 from paxos_twisted.output import dropped_lines
@@ -557,7 +557,7 @@ class NodeService(MultiService):
                 count=lambda reason, text: self.connections.count("http", reason, text),
                 title=f"node {self.node} of {self.config.shared.cluster}",
                 address=str(self.config.node(self.node).address),
-                pages=self.live.pages(),
+                pages={**self.live.pages(), "members": Page("GET", lambda _: members_page(self.parts))},
                 needs_tls=self.identity is not None,
                 is_open=self.config.has_open_pages,
                 guard=orders.guard,

@@ -13,6 +13,7 @@ from paxos_twisted.net.faults import format_rule
 from paxos_twisted.net.peers import PeerLinks
 from paxos_twisted.node.assemble import Parts
 from paxos_twisted.observe.events import Events
+from paxos_twisted.observe.http import Reply, as_json, sentence
 from paxos_twisted.observe.metrics import Metrics
 from paxos_twisted.observe.node_api import LearnerStatus, MemberStatus
 from paxos_twisted.observe.state_hash import StateHash
@@ -112,6 +113,14 @@ def status(
         "learner": learner,
         "findings": [*findings, *driver.participation.problems(), *links.rejections()],
     }
+
+
+def members_page(parts: Parts | None) -> Reply:
+    """/members: those that the cluster has decided on. Only a node that serves tells: others may have missed that."""
+    why_not = not_ready(parts)
+    if parts is None or why_not is not None:
+        return sentence(503, f"not ready: {why_not}")
+    return as_json([msgspec.structs.asdict(seat) for seat in parts.driver.participation.standing.seats])
 
 
 def _members(config: Config, driver: Driver) -> list[MemberStatus]:

@@ -558,6 +558,7 @@ def _finish_later(request: Request, reply: "Deferred[Reply]") -> None:
 _PAGES: Final = (
     ("/live", "the cluster, as a film that goes on"),
     ("/status", "what the node is doing, as JSON"),
+    ("/members", "who and where the members are, once they have changed, as JSON"),
     ("/events", "the last changes of leader and links with their exact times, as JSON"),
     ("/clock", "what time it is here, so that the clocks of machines can be compared"),
     ("/metrics", "numbers for Prometheus"),

@@ -236,6 +236,14 @@ class NodeApi:
             return str(error)
         return None
 
+    def members(self) -> list[MemberStatus]:
+        """Who and where the members are; empty: they have never changed. It costs the node far less than `status`.
+
+        Raises:
+            NodeError: it does not answer, or does not serve.
+        """
+        return self._decoded("/members", list[MemberStatus])
+
     def events(self) -> list[Happening]:
         """The last changes of leader and links, oldest first.
 

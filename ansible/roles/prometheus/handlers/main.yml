@@ -22,3 +22,10 @@
     name: prometheus-alertmanager.service
     state: reloaded
   when: not ansible_check_mode
+
+- name: Restart what keeps the targets
+  ansible.builtin.systemd_service:
+    name: paxos-targets.service
+    state: restarted
+    daemon_reload: true
+  when: not ansible_check_mode

@@ -6,7 +6,7 @@
       ansible.builtin.file:
         path: /etc/prometheus/{{ item }}
         state: directory
-        owner: root
+        owner: "{{ 'prometheus' if item == 'targets' else 'root' }}"
         group: root
         mode: "0755"
       loop: [rules, targets]
@@ -47,6 +47,16 @@
         group: root
         mode: "0644"
       loop: [paxosnode, machine, alertmanager]
+
+    - name: Let the targets follow the members, where paxosctl is installed
+      ansible.builtin.template:
+        src: paxos-targets.service.j2
+        dest: /etc/systemd/system/paxos-targets.service
+        owner: root
+        group: root
+        mode: "0644"
+      when: inventory_hostname in groups['clients']
+      notify: Restart what keeps the targets
 
     - name: Write its certificate
       ansible.builtin.import_tasks: certificate.yml

@@ -9,3 +9,10 @@
     state: started
   loop: [prometheus, prometheus-alertmanager]
   when: prometheus_folder.stat.exists
+
+- name: Start what keeps the targets, and at every boot
+  ansible.builtin.systemd_service:
+    name: paxos-targets.service
+    enabled: true
+    state: started
+  when: inventory_hostname in groups['clients'] and not ansible_check_mode

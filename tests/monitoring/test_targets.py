@@ -1,0 +1,51 @@
+"""A real Prometheus follows a change of members, with its own certificate and an old configuration."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import yaml
+
+from paxos_twisted.config.certificates import make_certificates
+from paxos_twisted.lab.local import upkeep
+from paxos_twisted.lab.local.cluster import LocalCluster
+from paxos_twisted.types import NodeId
+from prometheus.servers import MissingProgram, program, prometheus
+
+pytestmark = pytest.mark.integration
+
+
+def test_the_targets_follow_the_members(tmp_path: Path) -> None:
+    try:
+        program("prometheus")
+    except MissingProgram as missing:
+        pytest.skip(str(missing))
+    with LocalCluster.create(tmp_path / "cluster") as cluster:
+        certs, one, two = cluster.config.certs, NodeId(1), NodeId(2)
+        make_certificates(cluster.config, ["prometheus"])
+        settings = yaml.safe_load(cluster.config_path.read_text())
+        old = cluster.directory / "old.yml"
+        old.write_text(yaml.safe_dump({**settings, "nodes": settings["nodes"][:1]}))
+        cluster.start()
+        cluster.wait_ready()
+        upkeep.leave(cluster, [two, NodeId(3)])
+        with prometheus(tmp_path, {}, certs=certs) as server:
+
+            def scrapes(*nodes: str) -> bool:
+                targets = server.get("targets?state=active")["activeTargets"]
+                return sorted(target["labels"]["node"] for target in targets) == list(nodes)
+
+            command = [Path(sys.executable).with_name("paxosctl"), "-c", old, "targets", "targets/paxosnode.yml"]
+            env = {**os.environ, "PAXOS_IDENTITY": str(certs / "prometheus.crt")}
+            with subprocess.Popen(command, cwd=tmp_path, env=env) as follower:
+                try:
+                    cluster.until(lambda: scrapes("1"), 60, "node 1 is not scraped")
+                    cluster.start()
+                    upkeep.join(cluster)
+                    cluster.until(lambda: len(server.now("up == 1")) == 3, 60, "the new nodes are not scraped")
+                    upkeep.leave(cluster, [one, two])
+                    cluster.until(lambda: scrapes("3"), 60, "nodes that have left are scraped")
+                finally:
+                    follower.kill()
