@@ -288,11 +288,13 @@ def _change(
 
 
 def _ask(apis: list[NodeApi], order: Any) -> list[str]:
-    """Whoever leads takes the order. Returns why the others do not."""
+    """Whoever leads takes the order. Returns what to say if nothing comes of it."""
     refusals = []
     for api in apis:
         try:
             api.order("members", order)
         except NodeError as error:
             refusals.append(f"node {api.node}: {error}")
+        else:
+            return [f"node {api.node} has taken the order, but it is not decided"]  # the others have no time now
     return refusals

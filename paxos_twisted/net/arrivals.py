@@ -57,6 +57,9 @@ BYTES_PER_LOOK: Final = 64
 PIECE: Final = 64
 """A frame that costs too much is cut into smaller ones, which cost about as much or hold one request."""
 
+HOLD_S: Final = 0.25
+"""So long at most requests wait for the next members: before a client leaves that takes 0.5 s of silence."""
+
 
 class AskedReads:
     """Reads that came in one turn, of any clients, until they are answered: see `paxos_twisted.replica.reads`."""
@@ -100,6 +103,21 @@ class Arrivals:
         self._read_at = 0.0
         self._taking_in = -1  # the turn in which something was taken in last, and what else may be looked at in it
         self._left = 0
+        self._hold: tuple[Callable[[], bool], float] | None = None  # what all requests wait for, and until when
+
+    def hold(self, is_over: Callable[[], bool]) -> None:
+        """Let all requests stand in line for a moment: clients that are sent away ask in circles, and then pause. They
+        are taken in the first turn after that."""
+        if not self.is_held:
+            self._hold = is_over, self._port.connections.clock.seconds() + HOLD_S
+
+    @property
+    def is_held(self) -> bool:
+        """See `hold`."""
+        hold = self._hold
+        if hold is not None and (hold[0]() or self._port.connections.clock.seconds() >= hold[1]):
+            self._hold = None
+        return self._hold is not None
 
     @property
     def waiting(self) -> Mapping[ClientStream, Sequence[Frame]]:
@@ -154,7 +172,7 @@ class Arrivals:
             shares.on_flushed(requests.open_price)
         share = shares.room
         while self._arrived or self._line.frames or (share > 0 and greedy_line.frames):
-            room = requests.room
+            room = -PRICE_FOR_LITTLE if self._hold is not None and self.is_held else requests.room
             must_wait = bool(self._line.frames) or room <= 0 or self._left <= 0
             if must_wait or shares.greedy != NOBODY:
                 self._stand_in_line(everybody=must_wait)

@@ -227,7 +227,8 @@ class ClientPort:
     def welcome(self, connection: FrameConnection, hello: ClientHello) -> ClientStream | None:
         """Take a client's connection, or reject it and return None."""
         rejected = self.local.check_client(hello)
-        if rejected is None and self.is_draining:
+        is_held = self.arrivals.is_held
+        if rejected is None and self.is_draining and not is_held:
             rejected = Rejected("full", f"node {self.local.node} is stopping; ask another node")
         user = 0
         try:
@@ -257,7 +258,7 @@ class ClientPort:
         connection.send(self.encode(UserWelcome(*about, user) if user else ClientWelcome(*about)))
         if self._members.addresses:
             connection.send(self.encode(self._members))
-        leader = self.requests.leader
+        leader = node if is_held else self.requests.leader  # it is told when its first request is taken
         client = ClientId(hello.client)
         if leader == NO_NODE:
             text = f"node {node} knows no leader now"

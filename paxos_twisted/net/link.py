@@ -1,7 +1,8 @@
 """The stream that this node dials to one peer, and its life.
 
     phase      event                          next       besides
-    STOPPED    start                          DIALLING
+    STOPPED    start                          DIALLING   or WAITING, if it may wait
+    STOPPED    take over                      GREETING   say PeerHello: the stream is that of the epoch before
     DIALLING   connected                      GREETING   say PeerHello
     DIALLING   no connection                  WAITING    tell REFUSED if refused after a loss
     GREETING   PeerWelcome                    UP         tell UP
@@ -140,10 +141,24 @@ class PeerLink:
             self.sent[kind] += 1
             stream.send(payload)
 
-    def start(self) -> None:
+    def start(self, delay_s: float = 0.0) -> None:
         """Begin to dial."""
         assert self.phase is Phase.STOPPED
-        self._dial()
+        if delay_s:
+            self.phase = Phase.WAITING
+            self._timer = self._connections.clock.callLater(delay_s, self._dial)
+        else:
+            self._dial()
+
+    def take_over(self, before: "PeerLink") -> None:
+        """Greet again on the stream that the link of the epoch before has kept, if it has one."""
+        assert self.phase is Phase.STOPPED
+        kept = before._connection
+        if kept is not None and kept.is_open and before.address == self.address:
+            before._connection = before._connector = None
+            self._connection, kept.role, kept.bytes_out = kept, _Outgoing(self), 0
+            self.phase = Phase.GREETING
+            self.on_made()
 
     def hurry(self) -> None:
         """Dial now instead of later: the peer has just dialled us, so it is there."""
@@ -151,11 +166,15 @@ class PeerLink:
             self._cancel_timer()
             self._dial()
 
-    def stop(self) -> None:
-        """Stop dialling, and close the stream behind what is written. Nothing is told any more."""
+    def stop(self, *, keeps: bool = False) -> None:
+        """Stop dialling, and close the stream behind what is written. Nothing is told any more. `keeps`: a stream that
+        is up stays open, for the next epoch. No other one may: the answer to an old greeting could still come."""
+        is_kept = keeps and self.is_up
         self.phase = Phase.STOPPED
         self._stream = None
         self._cancel_timer()
+        if is_kept:
+            return
         if self._connection is not None:
             self._connection.finish()
         elif self._connector is not None:

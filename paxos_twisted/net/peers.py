@@ -2,11 +2,16 @@
 
 Data flows only from the one who dialled: messages of one node to another never overtake each other, and who sent a
 message is known from the handshake. `PeerLinks` is the `Network` of the driver.
+
+Each epoch has its own `PeerLinks`. A stream between two members that stay goes from one to the next, which saves the
+handshake of TLS: whoever has dialled greets again, and sends nothing more until he is welcomed in that epoch.
+
+    messages of epoch 4 … │ PeerHello(epoch 5) │ … waits until the peer is in epoch 5, too … │ messages of epoch 5
 """
 
 import random
-from collections.abc import Callable, Iterator, Mapping
-from typing import Any, get_args
+from collections.abc import Callable, Collection, Iterator, Mapping
+from typing import Any, Final, get_args
 
 import msgspec
 from twisted.logger import Logger
@@ -17,12 +22,20 @@ from paxos_twisted.limits import LIMITS, PEER_SILENCE_S
 from paxos_twisted.net.connections import Connections
 from paxos_twisted.net.faults import FaultLayer
 from paxos_twisted.net.framing import FrameConnection, notice_silence
-from paxos_twisted.net.greeting import LocalNode
+from paxos_twisted.net.greeting import GreetingError, LocalNode, read_hello
 from paxos_twisted.net.held import HeldMessages
-from paxos_twisted.net.link import PeerLink
+from paxos_twisted.net.link import PeerLink, Phase
+from paxos_twisted.net.reactor import DelayedCall
 from paxos_twisted.net.transport import Sockets
 from paxos_twisted.types import NodeId
 from paxos_twisted.wire.handshake import PeerHello, PeerWelcome, Rejected
+
+KEPT_S: Final = 1.0
+"""So long a stream of the epoch before may take to greet again. Its peer has missed the seal, and is told so when it
+dials anew."""
+
+LATER_S: Final = 0.1
+"""By then an epoch has a leader, as a rule."""
 
 _log = Logger()
 
@@ -54,6 +67,8 @@ class PeerLinks:
         self.on_newer_epoch: Callable[[], None] = lambda: None
         self._epoch_heard = local.epoch
         self._is_stopped = False
+        self._next: PeerLinks | None = None  # those of the next epoch
+        self._before: tuple[PeerLinks, DelayedCall] | None = None  # those of the last one, and when their streams end
         self.kinds: tuple[type[Any], ...] = get_args(message_type) or (message_type,)
         """The message types."""
         self.links = {
@@ -95,15 +110,40 @@ class PeerLinks:
         for link in self.links.values():
             link.start()
 
-    def stop(self) -> None:
-        """Stop dialling and sending; what has been written still goes out. Streams from peers end too."""
+    def take_over(self, before: "PeerLinks", *, is_member: bool = True) -> None:
+        """Start with the streams that the links of the epoch before have kept. Whoever is not needed for a majority is
+        dialled a little later: clients wait now, and handshakes take time."""
+        for peer in sorted(self.links.keys() & before.links.keys()):
+            self.links[peer].take_over(before.links[peer])
+        missing = [link for link in self.links.values() if link.phase is Phase.STOPPED]
+        may_wait = not is_member or len(missing) <= len(self.links) // 2
+        for link in missing:
+            link.start(LATER_S if may_wait else 0.0)
+        before._next = self
+        for stream in list(before.streams.values()):
+            before.pass_on(stream)
+        before.stop(keep_from=self.links)
+        self._before = before, self.connections.clock.callLater(KEPT_S, self._end_before)
+
+    def stop(self, *, keep_to: Collection[NodeId] = (), keep_from: Collection[NodeId] = ()) -> None:
+        """Stop dialling and sending; what has been written still goes out. Streams from peers end too. Those to and
+        from the nodes that are named stay open for the next epoch; no message of this one is taken any more."""
         self._is_stopped = True
         self.receive = lambda sender, message: None  # whoever took them may be in the next epoch soon
         self._held.clear()
-        for link in self.links.values():
-            link.stop()
-        for stream in list(self.streams.values()):
-            stream.connection.finish()
+        self._end_before()
+        for peer, link in self.links.items():
+            link.stop(keeps=peer in keep_to)
+        for peer, stream in list(self.streams.items()):
+            if peer not in keep_from:
+                stream.connection.finish()
+
+    def _end_before(self) -> None:
+        if self._before is not None:
+            (before, timer), self._before = self._before, None
+            before.stop()
+            if timer.active():
+                timer.cancel()
 
     def send(self, receivers: tuple[NodeId, ...], message: Any) -> None:
         """Send a message at the end of this turn, encoded once. It may be lost; it never arrives changed."""
@@ -164,9 +204,8 @@ class PeerLinks:
         rejected = self.local.check_peer(hello, connection.who)
         if rejected is not None:
             self._reject(connection, node, rejected)
-            if rejected.reason == "epoch" and hello.epoch > self._epoch_heard:
-                self._epoch_heard = hello.epoch
-                self.on_newer_epoch()
+            if rejected.reason == "epoch":
+                self._hear_of(hello.epoch)
             return None
         self._refusals.pop(node, None)
         old = self.streams.get(node)
@@ -184,6 +223,23 @@ class PeerLinks:
         # second: for so long our answers to its questions ("would you follow me?") would be lost.
         self.links[node].hurry()
         return stream
+
+    def pass_on(self, stream: "PeerStream") -> None:
+        """Give a stream that has greeted again to the links of the next epoch, if they are there."""
+        hello, connection = stream.hello, stream.connection
+        if hello is None or not connection.is_open:
+            return
+        if self._next is None:
+            self._hear_of(hello.epoch)
+            return
+        self.forget(stream)
+        connection.bytes_in = 0
+        connection.role = self._next.welcome(connection, hello) or stream
+
+    def _hear_of(self, epoch: int) -> None:
+        if epoch > self._epoch_heard and not self._is_stopped:
+            self._epoch_heard = epoch
+            self.on_newer_epoch()
 
     def forget(self, stream: "PeerStream") -> None:
         """A peer's stream has ended."""
@@ -224,6 +280,8 @@ class PeerStream:
     def __init__(self, links: PeerLinks, connection: FrameConnection, node: NodeId) -> None:
         self.connection = connection
         self.node = node
+        self.hello: PeerHello | None = None
+        """With which the peer has greeted again, in a later epoch."""
         self._links = links
 
     def on_made(self) -> None:
@@ -234,9 +292,15 @@ class PeerStream:
         links, node = self._links, self.node
         decode, receive, have_sender, received = links.decode, links.receive, links.have_sender, links.received[node]
         for payload in frames:
+            if self.hello is not None:
+                self._fail(f"node {node} sent a frame before it was welcomed")
+                return
             try:
                 message = decode(payload)
             except Exception as error:  # whatever a decoder may find to raise: it is the stream's fault, not ours
+                self.hello = self._later_hello(payload)
+                if self.hello is not None:
+                    continue
                 self._fail(f"node {node} sent a frame that is no message: {error}")
                 return
             kind = type(message)
@@ -247,6 +311,15 @@ class PeerStream:
             if links.faults is not None and links.faults.cuts(node, links.local.node, message):
                 continue
             receive(node, message)
+        if self.hello is not None:
+            links.pass_on(self)
+
+    def _later_hello(self, payload: bytes) -> PeerHello | None:
+        try:
+            hello = read_hello(payload)
+        except GreetingError:
+            return None
+        return hello if isinstance(hello, PeerHello) and hello.epoch > self._links.local.epoch else None
 
     def on_bad_stream(self, text: str) -> None:
         """The stream is broken."""

@@ -4,7 +4,8 @@ the seal is applied here ────────────> a bridge, in one 
   … in another format, or no bridge ─┐                                  ├──> another engine, with other links
 others are an epoch ahead ───────────┴> a new log, with the whole state ┘
 
-Clients stay connected meanwhile, and are told to ask again.
+Clients stay connected meanwhile. Their requests wait until the next members serve; if that takes long, they are told to
+ask again.
 """
 # mypy: disallow-untyped-calls=False
 
@@ -38,7 +39,7 @@ from paxos_twisted.replica.tail import Ended, Place, Tail
 from paxos_twisted.storage.archive import Passage, PassageError
 from paxos_twisted.storage.backup import Backup, BackupError
 from paxos_twisted.storage.directory import FirstState, enter_epoch, first_state, is_full
-from paxos_twisted.types import NO_SLOT, NodeId
+from paxos_twisted.types import NO_NODE, NO_SLOT, NodeId
 
 if TYPE_CHECKING:
     from paxos_twisted.node.service import NodeService
@@ -126,6 +127,7 @@ class Epochs(Service):
     def _pause(self) -> Parts:
         parts = self._node.parts
         assert parts is not None
+        hold_clients(parts, self._node.inputs)
         self._node.inputs.is_stopped = parts.clients.is_draining = True
         return parts
 
@@ -148,9 +150,11 @@ class Epochs(Service):
     def _leave(self, parts: Parts, epoch: Epoch) -> Standing:
         """End what belongs to the old epoch. Returns what this node is in the new one."""
         node, participation = self._node.node, parts.driver.participation
-        members = ", ".join(str(seat.node) for seat in epoch.seats)
-        log.info("epoch {epoch} begins, with the members {members}", epoch=epoch.number, members=members)
-        parts.links.stop()
+        members = [seat.node for seat in epoch.seats]
+        names = ", ".join(map(str, members))
+        log.info("epoch {epoch} begins, with the members {members}", epoch=epoch.number, members=names)
+        staying = members if node in members else []
+        parts.links.stop(keep_to=staying, keep_from=staying)
         parts.hasher.stop()
         parts.clients.tell_members(epoch.seats)
         parts.clients.give_up(f"the members have changed at node {node}; repeat the request, with the same seq")
@@ -256,6 +260,17 @@ class Epochs(Service):
         else:
             parts.clients.tell_members(epoch.seats)
             self._node.inputs.call(parts.driver.participation.leave, gone(self._node.node, epoch.number, epoch.seats))
+
+
+def hold_clients(parts: Parts, inputs: Inputs) -> None:
+    """An epoch ends: let requests wait until the next one can take them, or say who does."""
+    old = parts.driver
+
+    def is_over() -> bool:
+        new = inputs.driver
+        return new is not old and (new.takes_commands or new.leader != NO_NODE or not new.participation.takes_part)
+
+    parts.clients.arrivals.hold(is_over)
 
 
 def _newest(

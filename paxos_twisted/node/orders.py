@@ -33,6 +33,7 @@ from paxos_twisted.net.faults import FaultLayer, format_rule, read_request
 from paxos_twisted.net.reactor import Clock
 from paxos_twisted.node.assemble import Parts
 from paxos_twisted.node.audit import Audit
+from paxos_twisted.node.epochs import hold_clients
 from paxos_twisted.node.guard import RIGHTS, Guard
 from paxos_twisted.node.watch import Watch
 from paxos_twisted.observe.happenings import Happenings
@@ -169,7 +170,8 @@ class Orders:
         epoch = order.pop("epoch", None)
         seats = _seats_of(order.pop("members", None))
         format_no = order.pop("format", None)
-        driver = self._running(order).driver
+        parts = self._running(order)
+        driver = parts.driver
         if type(format_no) is not int or not driver.state.application.format <= format_no <= NEWEST:
             raise Refusal(f"node {driver.node} cannot go on in format {format_no}")
         if epoch != driver.state.epoch:
@@ -182,6 +184,7 @@ class Orders:
             if driver.state.users.called(f"node-{seat.node}") and seat.node not in driver.addresses:
                 raise ValueError(f"node {seat.node} was logged out, and its old key would fit again; take another id")
         self._inputs.call(driver.seal, seats, format_no)
+        hold_clients(parts, self._inputs)  # behind the seal they would be void
         return {"epoch": epoch + 1}
 
     def handover(self, order: dict[str, Any]) -> dict[str, Any]:

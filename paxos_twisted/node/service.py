@@ -294,7 +294,10 @@ class NodeService(MultiService):
             parts.clients.feeds.on_installed()
         if self.store.is_full:
             self.inputs.on_disk(DiskState.FULL)
-        self._dial(parts)
+        if _has_its_id(parts.driver):
+            parts.links.take_over(before.links, is_member=not recovered.standing.forgotten)
+        else:
+            before.links.stop()
         self.inputs.call(arrive, parts.driver, before.driver.participation.standing, int(time.monotonic() * 1000))
         if self._tune:
             self.reactor.callLater(COLLECT_S, gc.collect)
@@ -311,19 +314,14 @@ class NodeService(MultiService):
         listen = self.config.node(self.node).listen
         self._listener = Listener(self.connections, parts.links, parts.clients)
         self.port = self._listen(listen)
-        self._dial(parts)
+        if _has_its_id(parts.driver):
+            parts.links.start()
         self.events.on_started()
         self._tick.start(TICK_MS / 1000).addErrback(lambda failure: self.fail("the clock stopped", failure))
         log.info(
             "node {node} listens on {listen}; its log ends with record {seq}, its snapshot with slot {slot}",
             node=self.node, listen=str(listen), seq=recovered.last_seq, slot=recovered.last.snapshot,
         )  # fmt: skip
-
-    def _dial(self, parts: Parts) -> None:
-        """Unless another data directory has this node's id now: peers keep one stream for each id."""
-        participation = parts.driver.participation
-        if dict(participation.standing.founders).get(self.node) in (None, participation.identity):
-            parts.links.start()
 
     # From one epoch to the next: the inputs are stopped, see `paxos_twisted.node.epochs`
 
@@ -370,6 +368,7 @@ class NodeService(MultiService):
             self._rtt_due = now + RTT_EVERY_S
             self._observe_rtts()
         self.inputs.on_tick(int(now * 1000))
+        self.turn.soon()  # also between two epochs: requests are held for a moment only
         if self.parts is not None:
             self.parts.clients.reassure()
             self._tell_of_room(self.parts.driver.has_room)
@@ -634,6 +633,12 @@ class HttpService(Service):
         super().stopService()
         port, self.port = self.port, None
         return port.stopListening() if port is not None else None
+
+
+def _has_its_id(driver: Driver) -> bool:
+    """Not if another data directory has it now. Then this node must not dial: peers keep one stream for each id."""
+    participation = driver.participation
+    return dict(participation.standing.founders).get(driver.node) in (None, participation.identity)
 
 
 def _with_members(config: Config, node: NodeId, standing: Standing) -> Config:

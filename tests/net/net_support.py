@@ -211,16 +211,7 @@ class Shell:
         self.links_told: list[tuple[NodeId, LinkState]] = []
         self.flushes = 0
         self.local = local_node()
-        self.links = PeerLinks(
-            local=self.local,
-            addresses={TWO: Address("127.0.0.1", 7102), THREE: Address("127.0.0.1", 7103)},
-            message_type=MESSAGES,
-            sockets=self.sockets,  # type: ignore[arg-type]
-            connections=self.connections,
-            receive=lambda src, message: self.received.append((src, message)),
-            on_link=lambda node, state: self.links_told.append((node, state)),
-            rng=random.Random(1),
-        )
+        self.links = self.links_of(self.local)
         self.requests = FakeRequests()
         self.metrics = FakeMetrics()
         self.clients = ClientPort(
@@ -237,6 +228,18 @@ class Shell:
         self.turn.flush = self._flush
         self.on_flush: Callable[[], None] = lambda: None
         self.listener = Listener(self.connections, self.links, self.clients)
+
+    def links_of(self, local: LocalNode, port: int = 7100) -> PeerLinks:
+        return PeerLinks(
+            local=local,
+            addresses={node: Address("127.0.0.1", port + node) for node in local.members if node != ME},
+            message_type=MESSAGES,
+            sockets=self.sockets,  # type: ignore[arg-type]
+            connections=self.connections,
+            receive=lambda src, message: self.received.append((src, message)),
+            on_link=lambda node, state: self.links_told.append((node, state)),
+            rng=random.Random(1),
+        )
 
     def accept(self) -> FakeTransport:
         """Somebody connects."""

@@ -1,0 +1,169 @@
+"""The members change: streams between those that stay go on, and the requests of clients wait."""
+
+from typing import Any
+
+import pytest
+from net_support import (
+    ME,
+    THREE,
+    TWO,
+    FakeTransport,
+    Shell,
+    encode,
+    heartbeat,
+    local_node,
+    peer_hello,
+    read_greeting,
+    rejection,
+)
+
+from paxos_twisted.apps.bank.state_machine import DEPOSIT, BankOp
+from paxos_twisted.core.command import Command
+from paxos_twisted.formats import NEWEST
+from paxos_twisted.net.arrivals import HOLD_S
+from paxos_twisted.net.peers import KEPT_S, LATER_S
+from paxos_twisted.types import NO_NODE, ClientId, NodeId
+from paxos_twisted.wire.handshake import PeerWelcome
+
+AGAIN = encode(peer_hello(epoch=1))
+DEPOSIT_ONE = encode(Command(ClientId(7), 0, 1, 1, BankOp(DEPOSIT, 1, 1)))
+
+
+def started() -> tuple[Shell, FakeTransport, FakeTransport]:
+    """A node, its stream to node 2, and that from node 2."""
+    shell = Shell()
+    shell.links.start()
+    to, of = shell.link_up(TWO), shell.accept_peer(TWO)
+    of.written.clear()
+    return shell, to, of
+
+
+def leave(shell: Shell) -> None:
+    shell.links.stop(keep_to=(TWO, THREE), keep_from=(TWO, THREE))
+    shell.sockets.attempts.clear()
+
+
+def arrive(shell: Shell, port: int = 7100, *, is_member: bool = True, **changes: Any) -> None:
+    before = shell.links
+    shell.links = shell.listener.peers = shell.links_of(local_node(**{"epoch": 1, **changes}), port)
+    shell.links.take_over(before, is_member=is_member)
+    shell.end_turn()
+
+
+def dialled(shell: Shell) -> list[int]:
+    return [attempt.port % 100 for attempt in shell.sockets.attempts]
+
+
+def test_a_stream_greets_again_and_carries_nothing_until_it_is_welcomed() -> None:
+    shell, to, _ = started()
+    shell.links.send((TWO,), heartbeat(ME, stamp=1))
+    leave(shell)
+    shell.links.send((TWO,), heartbeat(ME, stamp=2))
+    arrive(shell)
+    shell.links.send((TWO,), heartbeat(ME, stamp=3))
+    to.say(encode(PeerWelcome(NEWEST, TWO)))
+    shell.links.send((TWO,), heartbeat(ME, stamp=4))
+    shell.clock.advance(KEPT_S)
+    hello = shell.links.local.hello_to(TWO)
+    assert to.heard() == [encode(one) for one in (heartbeat(ME, stamp=1), hello, heartbeat(ME, stamp=4))]
+    assert shell.links.links[TWO].is_up
+    assert not to.is_half_closed
+    assert dialled(shell) == [THREE]
+
+
+@pytest.mark.parametrize("steps", ["greet leave arrive", "leave greet arrive", "leave arrive greet"])
+def test_no_message_reaches_another_epoch(steps: str) -> None:
+    shell, _, of = started()
+    for step in steps.split():
+        assert not of.heard()
+        if step == "greet":
+            of.say(encode(heartbeat(stamp=1)), AGAIN)
+        else:
+            (leave if step == "leave" else arrive)(shell)
+        shell.end_turn()
+        if steps.startswith("greet") and step == "greet":
+            assert shell.received.pop() == (TWO, heartbeat(stamp=1))
+    assert read_greeting(of).greeting == PeerWelcome(NEWEST, ME)
+    shell.clock.advance(KEPT_S)
+    of.say(encode(heartbeat(stamp=2)))
+    assert shell.received == [(TWO, heartbeat(stamp=2))]
+
+
+def test_a_node_that_has_missed_the_seal_hears_of_it_and_of_nothing_else() -> None:
+    shell, _, of = started()
+    told: list[bool] = []
+    shell.links.on_newer_epoch = lambda: told.append(True)
+    of.say(AGAIN)
+    of.say(encode(heartbeat()))
+    assert (told, shell.received, of.is_aborted) == ([True], [], True)
+
+
+def test_a_stream_that_greets_in_yet_another_epoch_is_rejected() -> None:
+    shell, _, of = started()
+    of.say(AGAIN)
+    leave(shell)
+    arrive(shell, epoch=2)
+    assert rejection(of) == "epoch"
+
+
+def test_a_stream_that_does_not_greet_again_is_closed() -> None:
+    shell, _, of = started()
+    leave(shell)
+    arrive(shell)
+    shell.clock.advance(KEPT_S)
+    assert of.is_half_closed
+
+
+def test_a_stream_that_was_not_welcomed_is_not_kept() -> None:
+    shell = Shell()
+    shell.links.start()
+    to = shell.sockets.attempts[0].succeed()
+    leave(shell)
+    arrive(shell)
+    to.say(encode(PeerWelcome(NEWEST, TWO)))  # to the epoch before
+    assert to.is_half_closed
+    assert not shell.links.links[TWO].is_up
+
+
+def test_a_peer_that_has_moved_is_dialled_anew() -> None:
+    shell, to, _ = started()
+    leave(shell)
+    arrive(shell, port=7200)
+    assert to.is_half_closed
+    assert dialled(shell) == [TWO, THREE]
+
+
+@pytest.mark.parametrize(
+    ("size", "is_member", "at_once"),
+    [
+        pytest.param(3, True, [], id="those who stay are a majority"),
+        pytest.param(5, True, [3, 4, 5], id="they are none"),
+        pytest.param(5, False, [], id="this node has left"),
+    ],
+)
+def test_only_those_who_are_needed_are_dialled_at_once(size: int, is_member: bool, at_once: list[int]) -> None:
+    shell, _, _ = started()
+    leave(shell)
+    arrive(shell, is_member=is_member, members=tuple(map(NodeId, range(1, size + 1))))
+    assert dialled(shell) == at_once
+    shell.clock.advance(LATER_S)
+    assert sorted(dialled(shell)) == list(range(3, size + 1))
+
+
+@pytest.mark.parametrize("is_in_time", [True, False])
+def test_clients_are_let_in_and_told_nothing_until_the_next_members_serve(is_in_time: bool) -> None:
+    shell = Shell()
+    serves: list[bool] = []
+    shell.clients.arrivals.hold(lambda: bool(serves))
+    shell.clients.is_draining, shell.requests.leader = True, NO_NODE
+    client = shell.accept_client()
+    client.say(DEPOSIT_ONE)
+    shell.end_turn()
+    assert len(client.heard()) == 1  # the welcome
+    assert not shell.requests.taken
+    shell.clients.is_draining = False
+    if is_in_time:
+        serves.append(True)
+    shell.turn.soon()
+    shell.clock.advance(0 if is_in_time else HOLD_S)
+    assert len(shell.requests.taken) == 1
