@@ -281,6 +281,7 @@ def _change(
         now = time.monotonic()
         if not is_decided and now - asked_s >= ASK_AGAIN_S:
             asked_s, refusals = now, _ask(before, order)
+            before.reverse()  # one that is cut off may take every order
         if now >= deadline:
             waiting = [f"node {status.node}: {status.not_ready}" for status in seen if not status.ready]
             fail("; ".join(waiting if is_decided else refusals), EXIT_UNKNOWN)
