@@ -2,6 +2,8 @@
 
 import json
 import shutil
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -9,6 +11,8 @@ from cluster_tools import succeed
 
 from paxos_twisted.lab.local import upkeep
 from paxos_twisted.lab.local.cluster import LocalCluster
+from paxos_twisted.lab.local.ports import free_ports
+from paxos_twisted.lab.world import ClusterError
 from paxos_twisted.observe.node_api import NodeStatus
 from paxos_twisted.types import NodeId
 
@@ -75,3 +79,50 @@ def test_a_node_with_an_old_copy_of_its_data_is_let_in_as_it_says(tmp_path: Path
         cluster.wait_ready()
         cluster.kill(ONE)
         assert succeed("bankclient", "balance", 17, env=env) == "account 17: balance 100\n"
+
+
+def test_three_become_five_then_seven_then_three(tmp_path: Path) -> None:
+    with LocalCluster.create(tmp_path, 3) as cluster:
+        path, new = cluster.config.path, [NodeId(node) for node in (4, 5, 6, 7)]
+
+        def change(*words: object) -> int:
+            told = json.loads(upkeep.paxosctl(path, "--output", "json", "members", *words, "--wait=100s"))
+            succeed("bankclient", "--config", path, "deposit", 17, 100)
+            return len(told["members"])
+
+        def has_all() -> bool:
+            return all(isinstance(status, NodeStatus) for status in cluster.statuses().values())
+
+        cluster.start()
+        cluster.wait_ready()
+        upkeep.leave(cluster, new)
+        for node in new:
+            upkeep.empty(cluster, node)
+        cluster.start(*new)
+        cluster.until(has_all, 60, "a new node does not answer")
+        assert [change("add", 4, 5), change("add", 6, 7)] == [5, 7]
+        cluster.wait_ready()
+        cluster.stop(ONE, THREE)
+        with pytest.raises(ClusterError, match="of the new members only 2 run and have the data"):
+            change("remove", *new)
+        assert change("remove", 1, 2, 3, 4) == 3
+        assert succeed("bankclient", "--config", path, "balance", 17) == "account 17: balance 300\n"
+
+
+def test_a_node_moves_to_another_address(tmp_path: Path) -> None:
+    with LocalCluster.create(tmp_path) as cluster:
+        node, moved, text = cluster.config.node(THREE), tmp_path / "moved.yml", cluster.config.path.read_text()
+        for address, port in zip((node.address, node.http), free_ports(2), strict=True):
+            text = text.replace(str(address), f"127.0.0.1:{port}")
+        moved.write_text(text)
+        cluster.start()
+        cluster.wait_ready()
+        cluster.stop(THREE)
+        program = [sys.executable, "-m", "paxos_twisted.node", "--config", str(moved), "--node-id", "3"]
+        with subprocess.Popen(program) as process:
+            try:
+                upkeep.paxosctl(moved, "members", "set", "--wait=100s")
+                cluster.kill(ONE)
+                assert succeed("bankclient", "--config", moved, "deposit", 17, 100) == "account 17: balance 100\n"
+            finally:
+                process.kill()
