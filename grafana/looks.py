@@ -53,13 +53,19 @@ LABEL_COLOURS: Final = {
         "disk_full$": "#cc79a7",
         "error$": BAD,
     },
+    "{{op}}": {
+        "(balance|get|history|status)$": "#7fc4ee",
+        "(deposit|put|post|bid)$": "#3b8fd4",
+        "(withdraw|remove)$": "#8f6fc2",
+        "(transfer|cas|start)$": "#d9c02b",
+    },
     "{{engine}}": {"multipaxos": "#3b8fd4", "epaxos": WARN, "primary-backup": "#8f6fc2"},
 }
 """Lines that mean the same have one colour everywhere: how a legend begins -> how its lines' names begin -> colour."""
 LINE_COLOURS: Final = {
     "50 of 100": "#7fc4ee",
     "90 of 100": "#3b8fd4",
-    "99 of 100": "#2f5f9e",
+    "99 of 100": "#8f6fc2",
     "longest so far": "#7fc4ee",
     "waits now": "#3b8fd4",
 }
@@ -103,6 +109,7 @@ def number(
     look.color_mode(common.BigValueColorMode.NONE if plain else common.BigValueColorMode.BACKGROUND_SOLID)
     look.graph_mode(common.BigValueGraphMode.NONE).justify_mode(common.BigValueJustifyMode.CENTER)
     look.text_mode(common.BigValueTextMode.VALUE).orientation(common.VizOrientation.AUTO)
+    look.text(build_common.VizTextDisplayOptions().value_size(30))  # else a short word fills the panel
     look.reduce_options(build_common.ReduceDataOptions().calcs(["lastNotNull"])).no_value(idle)
     nothing = model.DashboardSpecialValueMapOptions(
         match=model.SpecialValueMatch.NULL_AND_NAN, result=model.ValueMappingResult(text=idle, color=PLAIN)

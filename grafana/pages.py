@@ -86,7 +86,7 @@ CLIENTS: Final = Page(
     "runs with --metrics-port. Orange marks are the phases of a failover that only clients see.",
     client_phases=True,
     sections=(
-        section("Now", shelf(5, (6, p.ANSWERS_NOW), (6, p.ANSWERED_SHARE), (6, p.LATENCY_NOW), (6, p.BENCH_LONGEST))),
+        section("Now", shelf(3, (6, p.ANSWERS_NOW), (6, p.ANSWERED_SHARE), (6, p.LATENCY_NOW), (6, p.BENCH_LONGEST))),
         section(
             "What a bench sees",
             shelf(8, (8, p.BENCH_RTT), (8, p.BENCH_WAITING), (8, p.BENCH_RECONNECTS)),
@@ -96,10 +96,11 @@ CLIENTS: Final = Page(
             shelf(9, (8, p.REPLIES), (8, p.LATENCY), (8, p.BENCH_OUTCOMES)),
             shelf(9, (12, p.LATENCY_CELLS), (12, p.LATENCY_BY_OP)),
         ),
-        section("What they ask, and whom", shelf(8, (8, p.BY_OP), (8, p.BY_NODE), (8, p.REDIRECTS))),
-        section(
+        section("What they ask, and whom", shelf(8, (8, p.BY_OP), (8, p.BY_NODE), (8, p.UNSERVED))),
+        more(
             "Load on the nodes",
-            shelf(8, (6, p.CONNECTIONS), (6, p.WAITING), (6, p.SESSIONS), (6, p.UNSERVED)),
+            shelf(8, (12, p.CONNECTIONS), (12, p.REDIRECTS)),
+            shelf(8, (12, p.WAITING), (12, p.SESSIONS)),
         ),
         SCRAPE_HEALTH,
     ),
@@ -142,7 +143,7 @@ def of_application(application: Application) -> Page:
         title=f"Paxos: {name.capitalize()}",
         story="What is asked, what the state has become by it, and what a failover does to both.",
         sections=(
-            section("Now", shelf(4, (8, p.HEALTH), (8, p.LEADER), (8, p.LATENCY_NOW))),
+            section("Now", shelf(3, (8, p.HEALTH), (8, p.LEADER), (8, p.LATENCY_NOW))),
             section("What is asked", shelf(8, (12, p.BY_OP), (12, p.LATENCY_BY_OP))),
             *(
                 [section("The state", *(shelf(8, *((24 // len(row), one) for one in row)) for row in shelves))]

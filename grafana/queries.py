@@ -266,7 +266,7 @@ def side_quantile(share: float, histogram: str) -> Query:
 def side_per_answer(counter: str, where: str = "") -> Query:
     """How much of a counter each answer costs, over all nodes of a cluster."""
     spent = f"sum by (cluster, engine) (rate({counter}{where}[{RATE}]) {_ENGINE})"
-    return Query(f"{spent} / ({_ANSWERED} > 0)", _SIDES)
+    return Query(f"{spent} / ({_ANSWERED} >= 3)", _SIDES)  # with fewer, heartbeats would be all that one sees
 
 
 SIDE_ANSWERS: Final = Query(_ANSWERED, _SIDES)
