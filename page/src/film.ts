@@ -11,7 +11,7 @@ export interface FilmFile {
   kinds: Kind[]; texts: string[]; roles: string[];
   messages: Record<"sent" | "took" | "src" | "dst" | "kind" | "slot" | "count" | "rnd" | "a" | "cause" | "lost", number[]>;
   votes: number[][]; states: number[][];
-  events: Event[]; calls: Call[];
+  events: Event[]; calls: Call[]; links: [t: number, node: number, peer: number, hears: boolean][];
   /** Only in a film that shows why a rule is needed. */
   rule?: string; slot?: number; proposals?: [slot: number, rnd: number, value: string][];
   /** Only in a game: what is new in it begins here. */
@@ -89,7 +89,7 @@ export class Film {
   private readonly byClient: Call[][] = [];
   private readonly states = new Map<number, State[]>(); // whenever a node takes another role
   private readonly reached = new Map<number, { t: number; adu: number }[]>();
-  private readonly links = new Map<string, { t: number; hears: boolean }[]>(); // "node peer", only of real clusters
+  private readonly links = new Map<string, { t: number; hears: boolean }[]>(); // "node peer"
 
   constructor(readonly file: FilmFile) {
     const m = file.messages;
@@ -106,6 +106,7 @@ export class Film {
     running(steps).forEach((t, i) => this.vote(nodes[i]!, t, slots[i]!, counts[i]!, rounds[i]!));
     for (const [t, node, role, leader, rnd, adu] of file.states as [number, number, number, number, number, number][])
       { this.change(node, { t, role: file.roles[role]!, leader, rnd }); this.reach(node, t, adu); }
+    for (const [t, node, peer, hears] of file.links) this.link(node, peer, t, hears);
     for (const call of file.calls) this.call(call);
     this.learnPatience();
   }
@@ -266,7 +267,7 @@ export class Film {
 }
 
 /** Whether a node in this role is of no use to the others. */
-export const isOut = (role: string) => role === "down" || role === "frozen";
+export const isOut = (role: string) => role === "down" || role === "frozen" || role === "shut out";
 
 /** All that led to a message, and all that came of it. */
 export function chain(message: Message): Set<Message> {

@@ -36,7 +36,7 @@ function open(): void {
   if (file.live && !file.told) return watch(new Live(file));
   const one = file.told ? Live.recorded(file) : new Film(file);
   const faults = one.file.events.filter((event) => event.kind === "fault"), fault = file.told ? faults.at(-1) : faults[0];
-  if (one.file.rule) { speed.value = 5; playing.value = true; }
+  if (one.file.rule) { speed.value = 2; playing.value = true; } // one has to read along
   t.value = query.has("t") ? Math.min(one.file.end, one.file.start + Number(query.get("t"))) : one.file.proof?.length ? one.file.end : fault && !one.file.rule ? fault.t - 12 : one.file.start;
   film.value = one;
   requestAnimationFrame(() => { (window as any).opened = performance.now() - begun; });
@@ -117,7 +117,7 @@ function health(f: Film, now: number): string {
   const { nodes } = f.file, are = (role: string) => nodes.filter((node) => f.state(node, now).role === role);
   const isUnheard = (node: number) => f.peers(node, now).length > 0 && f.peers(node, now).every((peer) => !f.hears(peer, node, now));
   const cut = nodes.filter((node) => f.isCut(node, now)), silent = nodes.filter((node) => are("frozen").includes(node) || (isUnheard(node) && !cut.includes(node)));
-  const said = ([[are("down"), "down"], [silent, "silent"], [cut, "cut off"]] as const).filter(([some]) => some.length).map(([some, how]) => `${named(some)} ${how}.`);
+  const said = ([[are("down"), "down"], [silent, "silent"], [cut, "cut off"], [are("shut out"), "shut out"]] as const).filter(([some]) => some.length).map(([some, how]) => `${named(some)} ${how}.`);
   if (said.length) return said.join(" ");
   const some = (those: number[]) => `node${those.length > 1 ? "s" : ""} ${listed(those)}`;
   for (const node of nodes) {
@@ -130,7 +130,7 @@ function health(f: Film, now: number): string {
 function Headline() {
   const f = film.value!, now = t.value, lead = f.leader(now);
   const waits = Array.from({ length: f.file.clients }, (_, client) => f.waits(client, now)).filter((ms) => ms > f.patience);
-  if (f.file.rule) return <header><h1><span>Why this rule is needed: </span>{f.file.rule}</h1><p class="clock">{f.file.events.filter((event) => event.t <= now).length}<small>&nbsp;of {f.file.events.length}</small></p></header>;
+  if (f.file.rule) return <header><h1><span>Why this rule is needed: </span>{f.file.rule}</h1><p class="clock"><small>step&nbsp;</small>{f.file.events.filter((event) => event.t <= now).length}<small>&nbsp;of {f.file.events.length}</small></p></header>;
   const isBroken = f.file.events.some((event) => event.kind === "broken" && event.t <= now);
   if (f.file.claim || isBroken) return <header><h1>{f.file.claim || <b class="fault">The cluster has broken its word.</b>}</h1><p class="clock">{Math.round(now - f.file.start)}<small> ms</small></p></header>;
   return (
@@ -179,8 +179,8 @@ function InWords() {
   return <ul class="unseen">{f.file.nodes.map((node) => <li>{f.name(node)} {doing(f, node, now)}.</li>)}</ul>;
 }
 
-const spoken = signal(""); // the newest event of a live film, for screen readers: one in two seconds is enough
-setInterval(() => { if (follows.value) spoken.value = film.value?.file.events.findLast((event) => event.t <= t.value)?.text ?? ""; }, 2000);
+const spoken = signal(""); // the newest event, for screen readers: one in two seconds is enough. A game speaks for itself
+setInterval(() => { if (film.value?.file.from === undefined) spoken.value = film.value?.file.events.findLast((event) => event.t <= t.value)?.text ?? ""; }, 2000);
 
 function Filters() {
   const flip = (family: string) => { const next = new Set(hidden.value); next.delete(family) || next.add(family); hidden.value = next; };
@@ -300,7 +300,7 @@ function Page() {
       <section class="logs"><Picture name="log" label={f.file.claim ? "The calls that show it" : "The log of each node"} draw={(ctx, w, h) => (f.file.claim ? drawProof : f.file.proposals ? drawSlot : drawLog)(ctx, film.value!, t.value, w, h)} />
         {f.file.claim ? null : f.file.leaderless ? <p class="legend"><i class="decided" />applied. Each node has its own order, where that makes no difference.</p> : <p class="legend" hidden={!!f.file.proposals}><i class="empty" />empty <i class="voted" />voted for <i class="decided" />decided. A slot has the colour of the leader that asked for the votes.</p>}</section>
       <aside>{isHelp.value ? <Help file={f.file} /> : chosen.value ? <Chosen /> : <>{part ? <part.Side /> : f.file.buttons && <OwnOrders />}<Story /></>}</aside>
-      <p class="unseen" role="status">{spoken.value}</p>
+      <p class="unseen" role="status">{spoken}</p>
       <footer><Controls />
         <Picture name="line" label="The whole film: answers to clients, leaders and faults" more={{ role: "slider", tabIndex: 0, "aria-valuenow": percent }} draw={(ctx, w, h) => drawTimeline(ctx, film.value!, t.value, w, h)}
           onPoint={(x, _, w) => { const { start, end } = film.value!.file; go(start + Math.min(1, Math.max(0, (x - 8) / (w - 16))) * (end - start)); }} /></footer>

@@ -63,7 +63,7 @@ function Tasks(props: { done: number; next: string | null }) {
   const { done } = props, { tasks } = told.value!;
   return (
     <>
-      <ol class="tasks">{tasks.slice(0, done + 1).map(([ask, then], i) => (
+      <ol class="tasks" aria-live="polite">{tasks.slice(0, done + 1).map(([ask, then], i) => (
         <li class={i < done ? "done" : ""}><b>{ask}</b>{i === done - 1 && <span>{then}</span>}{i === done && <button onClick={() => server!.tell({ help: true })}>Show me</button>}</li>
       ))}</ol>
       {done === tasks.length && <p><b>That was all.</b> {props.next && <a href={props.next}>Go on to the next one</a>}</p>}

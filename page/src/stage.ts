@@ -2,12 +2,12 @@
 import { CLIENT, isOut, type Film, type Message } from "./film";
 import { palette } from "./colours";
 
-const ROLES: Record<string, string> = { down: "is down", frozen: "is silent", unknown: "nothing is known", leader: "believes it leads", candidate: "wants to lead" };
+const ROLES: Record<string, string> = { down: "is down", frozen: "is silent", "shut out": "is shut out", unknown: "nothing is known", leader: "believes it leads", candidate: "wants to lead" };
 
 /** What a node does at a moment. */
 export function doing(film: Film, node: number, t: number): string {
   const { role } = film.state(node, t), { claim, leaderless } = film.file, leader = film.leader(t);
-  if (film.isCut(node, t)) return "is cut off";
+  if (film.isCut(node, t) && (role !== "leader" || leaderless || node === leader)) return "is cut off";
   if (role === "leader" && (leaderless || node === leader)) return leaderless ? "serves" : "leads";
   return ROLES[role] ?? (claim ? "runs" : leader && !leaderless ? "follows" : "waits");
 }

@@ -112,6 +112,8 @@ class Film(msgspec.Struct):
     states: list[State] = []
     events: list[Event] = []
     calls: list[Call] = []
+    links: list[tuple[int, int, int, bool]] = []
+    """From which moment on a node hears a peer, or does not."""
     claim: str = ""
     """Of programs that are judged: what became of it. Then nobody knows who leads, and there is no log."""
     proof: list[Asked] = []
@@ -174,6 +176,7 @@ class Film(msgspec.Struct):
             ],
             "states": [msgspec.structs.replace(state, role=roles.index(state.role)) for state in self.states],
             "events": self.events,
+            "links": self.links,
             **({"claim": self.claim, "proof": self.proof, "names": self.names} if self.claim else {}),
             "calls": [
                 {

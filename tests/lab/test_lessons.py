@@ -46,6 +46,14 @@ def test_what_wins_without_a_rule_does_no_harm_with_it(name: str) -> None:
     assert not attempt.done
 
 
+def test_a_film_shows_who_is_shut_out_and_who_is_cut_off() -> None:
+    disk, backup = Attempt(ALL["08-disk"]), Attempt(ALL["09-backup"])
+    disk.help()
+    backup.help()
+    assert "shut out" in {state.node: state.role for state in disk.film.states}.values()
+    assert [hears for *_, hears in backup.film.links] == [False] * 4
+
+
 def moves(game: Game, rng: random.Random) -> Iterator[str]:
     """Something that a player could do, again and again."""
     while True:

@@ -31,11 +31,9 @@ UNTOLD: Final = (DECIDED, READ, "link_up", "link_lost", "joined")
 
 def kind_of(line: Line) -> str:
     """What kind of event it is in a film."""
-    if RETURN.search(line.text):
-        return "return"
-    return (
-        "fault" if line.kind == FAULT or (line.kind == CHANGE and not line.text.startswith("is asked")) else line.kind
-    )
+    if line.kind not in (FAULT, CHANGE) or line.text.startswith("is asked"):
+        return line.kind
+    return "return" if RETURN.search(line.text) else "fault"
 
 
 class Numbered(bytes):
@@ -140,6 +138,10 @@ class Recorder:
             if kind is not None:
                 self._heard[message.dst, kind, message.slot] = self._heard[message.dst, kind, -1] = payload.number
 
+    def linked(self, src: NodeId, dst: NodeId, *, is_heard: bool) -> None:
+        """One direction is cut, or mended."""
+        self._film.links.append((self._now, dst, src, is_heard))
+
     # ---- nodes
 
     def durable(self, node: NodeId, records: Sequence[Record]) -> None:
@@ -154,7 +156,8 @@ class Recorder:
         for node, machine in self._cluster.nodes.items():
             engine, state = machine.engine, machine.state
             if engine is not None and state is not None:
-                role = "frozen" if machine.is_frozen else role_of(engine, node)
+                is_shut_out = machine.driver is not None and machine.driver.participation.standing.forgotten
+                role = "frozen" if machine.is_frozen else "shut out" if is_shut_out else role_of(engine, node)
                 now = State(self._now, node, role, engine.leader, engine.round, engine.adu, state.applied)
             else:
                 now = State(self._now, node, "down", NO_NODE, -1, -1, -1)

@@ -207,6 +207,8 @@ class SimNetwork:
         """Cut one direction. Both ends notice nothing but silence, until the connection times out."""
         link = self.links[src, dst]
         link.cut = mode
+        if self.film is not None:
+            self.film.linked(src, dst, is_heard=False)
         if link.is_up:
             self._plan(link, CONNECTION_TIMEOUT_MS, self._time_out)
 
@@ -216,6 +218,8 @@ class SimNetwork:
         if link.cut is None:
             return
         link.cut = None
+        if self.film is not None:
+            self.film.linked(src, dst, is_heard=True)
         held, link.held = link.held, []
         for payload in held:
             self._send_in_order(link, payload)

@@ -545,7 +545,7 @@ class SimNode:
         if first is not None:
             self.disk.enter_epoch(standing, first)
             self._cluster.entered(self.node, standing, first.taken.slot)
-        if self.start("goes on with the new members") and self.driver is not None:
+        if self.start("learns that the change is decided") and self.driver is not None:
             self.hand_over(partial(arrive, self.driver, before, int(self._local_ms())))
 
     def _look_for_epoch(self) -> None:

@@ -1,13 +1,14 @@
 title: What does a crash cost?
 text:
   - Three clients ask for one deposit after the other. In the diagram each bar on top is a client that waits. It turns red when that takes longer than usual.
+  - The line at the bottom has a stroke for each answer. A gap there is a time in which nobody is served.
 cluster: {clients: 3}
 orders: [kill, freeze]
 tasks:
   - do: Kill the leader.
     done: {down: 1, told: "leads, in round"}
     then: >-
-      The clients had to wait for a moment. When a process dies, its connections are closed. So the others noticed at once, and chose
+      The gap is short, less than 100 ms. When a process dies, its connections are closed. So the others noticed at once, and chose
       a new leader.
     by: [kill leader]
   - do: Start the dead node. Then freeze the new leader. A frozen node does nothing, but its connections stay open.

@@ -1,6 +1,7 @@
 title: Why two phases?
 text:
   - The leader sends each deposit in a message that is called Accept. A node that agrees writes it down. That is its vote, and it says so with a Learn.
+  - That is phase 2 of the algorithm. Phase 1 is what a node does before it leads. Why is that needed?
   - This time you are the network. Messages wait until you deliver them or lose them.
 cluster: {network: true}
 orders: [ask, kill]
@@ -22,5 +23,6 @@ tasks:
   - do: Deliver the next Accept, and the Learn that answers it.
     done: {answered: 1}
     then: >-
-      That was phase 2, and the client has its answer. Without phase 1 the new leader could have put another deposit into the same place.
+      That was phase 2, and the client has its answer. Without phase 1 the new leader could have put another deposit into the same slot.
+      One more Accept waits, because the client had asked again. The next lesson is about that.
     by: [deliver Accept, deliver Learn]

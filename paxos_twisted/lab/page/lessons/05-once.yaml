@@ -11,7 +11,7 @@ tasks:
     by: [ask leader, deliver Accept, kill leader]
   - do: Deliver all messages until the client has its answer.
     done: {answered: 1}
-    then: The new leader had found the deposit on a disk. And then the client asked it for the same one. Now it stands in the log twice.
+    then: The new leader had found the deposit on a disk. And then the client asked it for the same one. So it is proposed twice, in slots 0 and 1.
     by: [deliver Prepare, deliver Promise, deliver Accept, deliver Learn]
   - do: Ask for another deposit, and deliver all messages until that is answered.
     done: {answered: 1}

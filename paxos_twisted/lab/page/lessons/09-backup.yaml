@@ -10,12 +10,12 @@ tasks:
     by: [cut leader]
   - do: Ask both of them for a deposit.
     done: {answered: 2}
-    then: Both clients have an answer. But look at the story below. One node says that the account holds 10, and the other one says 20. It should hold 30.
+    then: Both clients have an answer. But one node says that the account holds 10, and the other one says 20. It should hold 30.
     by: [ask first, ask leader]
   - do: Connect the old primary again. Then ask the leader.
     done: {answered: 1}
     then: >-
-      One of the deposits is gone, although the bank had confirmed it. A backup cannot know whether the primary is dead or only out of reach.
+      Add up the deposits: one is missing, although the bank had confirmed it. A backup cannot know whether the primary is dead or only out of reach.
       So it has to ask a majority before it takes over. Of two halves, only one can have a majority. All engines here do that, unless you switch it
       off as in this lesson.
     by: [mend first, ask leader]

@@ -1,6 +1,6 @@
 title: Nobody leads
 text:
-  - A leader is a bottleneck, and clients wait while a new one is chosen. Can a cluster do without? This one can. Its algorithm is called EPaxos.
+  - A leader does most of the work, and clients wait while a new one is chosen. Can a cluster do without? This one can. Its algorithm is called EPaxos.
 cluster: {engine: epaxos, nodes: 5}
 orders: [ask, kill, ask all]
 tasks:
