@@ -86,8 +86,10 @@ def test_the_gallery_tells_each_rule_of_multi_paxos_in_thirty_sentences_and_ends
         assert picture["name"] in MUTANTS, "make gallery"
         assert picture["film"] or picture["engine"] != "multipaxos"
         if picture["film"]:
-            *steps, end = picture["film"]["events"]
-            assert 0 < len(steps) < 30
+            first, *steps, end = picture["film"]["events"]
+            text = " ".join(event["text"] for event in (first, *steps, end))
+            assert 1 < len(re.split(r"(?<=[.?!]) ", text)) == picture["sentences"] <= 30, picture["name"]
+            assert first["kind"] == "instead" or picture["engine"] != "multipaxos", "its patch needs a docstring"
             assert end["kind"] == "broken"
             assert not re.search(r"=|\(\)", end["text"]), "that is no sentence"
 

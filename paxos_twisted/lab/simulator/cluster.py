@@ -486,6 +486,7 @@ class Cluster:
     def set_members(self, members: Sequence[NodeId], format_no: int = 0) -> None:
         """As `paxosctl members set`: let the data directories be members that these nodes have now; with a format, as
         `upgrade`. Asked again until it is decided."""
+        what = "switch to the format of the next version" if format_no else f"make {listed(members)} the members"
         format_no = format_no or self.model.application.format
         epoch = len(self.epochs) - 1
         seats = tuple(Seat(node, self.addresses[node], "", self.disk(node).identity) for node in members)
@@ -497,7 +498,7 @@ class Cluster:
                 is_there = machine.driver is not None and machine.epoch == epoch and not machine.is_frozen
                 is_able = machine.engine is not None and machine.engine.takes_commands and format_no <= machine.version
                 if is_there and is_able:
-                    self.tell(machine.node, f"is asked to make {listed(members)} the members")
+                    self.tell(machine.node, f"is asked to {what}")
                     machine.ask(lambda driver: driver.seal(seats, format_no))
                     break
             self.scheduler.after(200, ask)

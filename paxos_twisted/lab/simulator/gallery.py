@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 
-from paxos_twisted.lab.simulator.harm import film_of, harm_of
+from paxos_twisted.lab.simulator.harm import film_of, harm_of, sentences_in
 from paxos_twisted.lab.simulator.mutants import MUTANTS
 from paxos_twisted.lab.simulator.swarm import workers
 from paxos_twisted.observe.film import page_with
@@ -19,6 +19,7 @@ class Picture(msgspec.Struct):
     rule: str
     film: dict[str, Any] | None
     """None: only a scripted conversation of engines misses this rule, no run of a cluster."""
+    sentences: int = 0
 
 
 def hang(names: Iterable[str], jobs: int) -> Iterator[Picture]:
@@ -35,4 +36,7 @@ def page_of(pictures: Sequence[Picture]) -> str:
 def _picture(name: str) -> Picture:
     one = MUTANTS[name]
     harm = harm_of(one)
-    return Picture(one.engine, name, one.rule, None if harm is None else film_of(harm))
+    if harm is None:
+        return Picture(one.engine, name, one.rule, None)
+    film = film_of(harm)
+    return Picture(one.engine, name, one.rule, film, sentences_in(event.text for event in film["events"]))

@@ -3,7 +3,7 @@
 import itertools
 import re
 from bisect import bisect_left
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import copy
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -13,7 +13,7 @@ import msgspec
 from paxos_twisted.lab.simulator.film import Recorder, kind_of
 from paxos_twisted.lab.simulator.mutation import Mutant, run_with, run_without
 from paxos_twisted.lab.simulator.shortest import find, run_small
-from paxos_twisted.lab.simulator.telling import CUT, explaining, listed, narrowed, slots_in
+from paxos_twisted.lab.simulator.telling import CUT, explaining, listed, narrowed, slots_in, steps_of
 from paxos_twisted.lab.simulator.trace import Trace
 from paxos_twisted.observe.film import Event
 from paxos_twisted.observe.lines import DECIDED, FAULT, Line
@@ -50,8 +50,35 @@ PLAINER: Final = {
     r"^the durable round of (node \d+) falls from (\d+) to -?\d+": r"\1 forgets that it has promised round \2",
     r"^two values proposed": "one leader proposes two values",
     r", or not so$": "",
+    r"and again in slot \d+$": r"\g<0>, although its client wanted it once",
 }
 """How the words of the invariants are changed for these people."""
+
+
+REPORTED: Final = {
+    r"Promise me (round \d+)\..*": r"asks WHOM to promise \1",
+    r"I promise (round \d+)\. I have no votes there\.": r"promises \1, with no votes to report",
+    r"I promise (round \d+)\. I have voted for (.*)\.": r"promises \1, and reports votes for \2",
+    r"Vote for (.*)\.": r"asks WHOM to vote for \1",
+    r"I have voted (.*)\.": r"votes \1, and tells WHOM",
+    r"Would you follow me\?": "asks whether WHOM would follow it",
+    r"What was decided (.*)\?": r"asks WHOM what was decided \1",
+    r"Here (?:is|are) (slot.*)\.": r"sends WHOM \1 as decided",
+    r"I keep (.*)\.": r"keeps \1, and tells WHOM",
+    r"I have (stored .*)\.": r"has \1, and tells WHOM",
+    r"I finish (\S+) for its owner\..*": r"asks WHOM what is known of \1, to finish it for its owner",
+    r".* Take my (snapshot .*)\.": r"offers WHOM its \1, as its log does not go back far enough",
+}
+"""What nodes say, as somebody tells it who watches them."""
+
+FATES: Final = {
+    "^ Nobody hears this": "; the message is lost",
+    "^ This does not reach": "; the message does not reach",
+    "^ This arrives": "; the message arrives",
+}
+
+PLURAL: Final = {"i": "are", "ha": "have", "goe": "go", "doe": "do", "applie": "apply"}
+"""Of the verbs that do not only lose their s, by what is left then."""
 
 
 class Harm(NamedTuple):
@@ -126,12 +153,12 @@ def film_of(harm: Harm) -> dict[str, Any]:
         | {film.end_ms}
         | {film.messages[n].sent_ms + max(film.messages[n].took_ms, 1) for n in kept}
     )
-    clock = [0]
+    clock = [PAUSE_MS]
     for before, now in itertools.pairwise(moments):
         clock.append(clock[-1] + min(now - before, PAUSE_MS))
 
     def cut(time_ms: int) -> int:
-        return clock[min(bisect_left(moments, time_ms), len(clock) - 1)]
+        return 0 if time_ms < moments[0] else clock[min(bisect_left(moments, time_ms), len(clock) - 1)]
 
     places = {old: new for new, old in enumerate(kept)}
     film.messages = [
@@ -144,11 +171,15 @@ def film_of(harm: Harm) -> dict[str, Any]:
         for one in (film.messages[n] for n in kept)
     ]
     film.votes = [msgspec.structs.replace(one, time_ms=cut(one.time_ms)) for one in votes]
+    film.links = [(cut(at_ms), node, peer, hears) for at_ms, node, peer, hears in film.links if at_ms <= film.end_ms]
     states = {(cut(one.time_ms), one.node): one for one in film.states if one.time_ms <= film.end_ms}
     film.states = [msgspec.structs.replace(one, time_ms=time_ms) for (time_ms, _), one in states.items()]
     film.events = [
-        Event(cut(line.time_ms), line.node, kind_of(line), _sentence(line, len(film.nodes))) for line in harm.lines
+        Event(cut(step[-1].time_ms), step[-1].node, kind_of(step[0]), _sentence(step, len(film.nodes)))
+        for step in steps_of(harm.lines)
     ]
+    if instead := harm.one.patch.__doc__:
+        film.events.insert(0, Event(0, 0, "instead", " ".join(instead.split())))
     last = harm.one.harm or f"{harm.end} {MEANINGS.get(harm.error.partition(':')[0], '')}".strip()
     film.events.append(Event(clock[-1] + PAUSE_MS, 0, "broken", last))
     film.start_ms, film.end_ms = 0, clock[-1] + 2 * PAUSE_MS
@@ -182,10 +213,25 @@ def _ignoring(lines: Sequence[Line], voters: Mapping[int, int], rnd: int) -> int
     return None
 
 
-def _sentence(line: Line, nodes: int) -> str:
+def _sentence(step: Sequence[Line], nodes: int) -> str:
+    """One sentence, whatever the nodes have said."""
+    line = step[0]
+    text, fate = re.findall(r"(.*?)(| Nobody hears this\.| This (?:does not reach|arrives) .*)$", line.text)[0]
     if line.kind == DECIDED:
-        return f"Node {line.node} applies {line.text}."
-    if not line.to:
-        return f"Node {line.node} {line.text}."
-    others = "all" if len(line.to) == nodes - 1 else listed(line.to)
-    return f"Node {line.node} to {others}: {line.text}"
+        text = f"applies {text}"
+    elif line.to:
+        whom = "the others" if len(line.to) == nodes - 1 > 1 else listed(line.to)
+        said = (found.expand(told) for pattern, told in REPORTED.items() if (found := re.fullmatch(pattern, text)))
+        text = next(said, f"to WHOM: {re.sub(r'[.?] (?=[A-Z])', ' — ', text).removesuffix('.')}").replace("WHOM", whom)
+    if len(step) > 1:
+        text = re.sub(r"(^|, and (?:never )?)(\w+)s\b", lambda verb: verb[1] + PLURAL.get(verb[2], verb[2]), text)
+        text = re.sub(r"\bits\b", "their", text)
+    for ours, plain in FATES.items():
+        fate = re.sub(ours, plain, fate)
+    text = f"{listed(one.node for one in step).capitalize()} {text}{fate}"
+    return text if text.endswith(("?", ".")) else f"{text}."
+
+
+def sentences_in(texts: Iterable[str]) -> int:
+    """As a reader counts them."""
+    return sum(len(re.findall(r"[.?!](?= |$)", text)) for text in texts)

@@ -318,7 +318,7 @@ def gallery(file: Path, engine: str | None, jobs: int) -> None:
     pictures = []
     for picture in hang(names, jobs):
         pictures.append(picture)
-        told = f"{len(picture.film['events'])} sentences" if picture.film else "no run of a cluster misses this rule"
+        told = f"{picture.sentences} sentences" if picture.film else "no run of a cluster misses this rule"
         click.echo(f"{picture.name:34} {told}")
     file.write_text(page_of(pictures), encoding="utf-8")
     click.echo(f"{file}: open it in a browser.")
@@ -330,12 +330,16 @@ def _rules() -> list[Mutant]:
 
 
 def _tell(harm: Harm, film: Path | None) -> None:
-    """How it came to that, and as a film."""
-    Screen(harm.recorder.film().nodes).show(harm.lines)
-    click.echo(f"\n✗ {harm.end}")
-    if film is not None:
-        film.write_text(page_with(film_of(harm)), encoding="utf-8")
-        click.echo(f"{film}: the same as a film. Open it in a browser.")
+    """How it came to that: line by line, or in the sentences of a film."""
+    if film is None:
+        Screen(harm.recorder.film().nodes).show(harm.lines)
+        click.echo(f"\n✗ {harm.end}")
+        return
+    told = film_of(harm)
+    *steps, end = (event.text for event in told["events"])
+    click.echo("\n".join((*steps, f"\n✗ {end}")))
+    film.write_text(page_with(told), encoding="utf-8")
+    click.echo(f"{film}: the same as a film. Open it in a browser.", err=True)
 
 
 def _teller(screen: Screen) -> Callable[[Line], None]:

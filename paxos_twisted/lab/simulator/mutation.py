@@ -30,7 +30,8 @@ class Mutant(msgspec.Struct, frozen=True):
     rule: str
     """What the shipped code does, in one sentence."""
     patch: Patch
-    """Is called with `set(owner, name, value)`."""
+    """Is called with `set(owner, name, value)`. Its docstring tells beginners what nodes do instead: a film begins
+    with that."""
     seeds_max: int = 40
     """Seeds after which it must have been caught."""
     stress: str = ""

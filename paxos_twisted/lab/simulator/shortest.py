@@ -33,6 +33,9 @@ RUNS_MAX: Final = 40
 MORE_RUNS: Final = 4
 """After the first run that fails. The shortest that fails is shortened."""
 
+FIRST_SEEDS: Final = {"any-vrnd": 227, "phase1-minority": 49}
+"""Where the search begins, if a longer one has found an easy run there. Else at 0."""
+
 END_MS: Final = 900
 """Virtual time of a run."""
 
@@ -96,7 +99,8 @@ def find(one: Mutant) -> Shortest | None:
         return None
     broken: list[Shortest] = []
     harmful: list[Shortest] = []
-    for seed in range(RUNS_MAX):
+    first = FIRST_SEEDS.get(one.name, 0)
+    for seed in range(first, first + RUNS_MAX):
         if harmful and seed > harmful[0].seed + MORE_RUNS:
             break
         if (run := run_small(one, seed, is_patient=False)).error:

@@ -2,7 +2,7 @@
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import groupby
 from typing import Final
 
@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from paxos_twisted.observe.film import Film, Message
 from paxos_twisted.observe.lines import CHANGE, DECIDED, FAULT, READ, Line
 
-LINES_MAX: Final = 29
-"""People do not read more."""
+STEPS_MAX: Final = 24
+"""People do not read more. A film tells each in one sentence, after two that begin it and before four that end it."""
 
 LAST: Final = 4
 """Lines at the end that are told if an error names neither slot nor round."""
@@ -32,7 +32,13 @@ RIGHTS_MAX: Final = 10
 TURNS: Final = ("refused", "forgotten", "SnapshotOffer")
 """Kinds of lines that matter whatever slot goes wrong."""
 
-RETURN: Final = re.compile(r"^starts$|^thaws$|\bagain\b|new members")
+IDLE: Final = ("link_up", "link_lost", "link_refused", "joined", "promised")
+"""Kinds of lines that explain nothing."""
+
+BACK: Final = re.compile(r"^starts$|^thaws$|\bagain\b")
+RETURN: Final = re.compile(rf"{BACK.pattern}|change is decided")
+ROUND: Final = re.compile(r"round (\d+)")
+VERSION: Final = re.compile(r"^(gets|goes back to) the .*version")
 LINK: Final = re.compile(r"can (no longer )?reach node (\d+)")
 CUT: Final = re.compile(r"can (no longer )?reach node|is cut off from")
 RIGHTS: Final = re.compile(r"is asked to (give|remove|log out) ")
@@ -78,8 +84,8 @@ def explaining(lines: Sequence[Line], film: Film, error: str) -> list[Line]:
         if slots:
             return any(map(line.is_about, slots))
         if rounds:
-            return not rounds.isdisjoint(re.findall(r"round (\d+)", line.text))
-        return line.is_open or (not error.startswith("LIV") and line in lines[-LAST:])
+            return not rounds.isdisjoint(ROUND.findall(line.text))
+        return line.is_open or (not error.startswith(("LIV", "STORY")) and line in lines[-LAST:])
 
     def is_frame(line: Line) -> bool:
         return line.kind in (FAULT, CHANGE, *TURNS) or line.text.startswith("leads")
@@ -91,21 +97,70 @@ def explaining(lines: Sequence[Line], film: Film, error: str) -> list[Line]:
         lines = sorted([*_untold_votes(lines, film, slots[0]), *lines], key=lambda line: line.time_ns)
     chosen = _with_fates((line for line in _with_leavers(lines) if is_topic(line) or is_frame(line)), film)
     told = list(_once(_with_whole_cuts(chosen), is_about_rounds=bool(rounds) and not slots))
-    told = list(_without_echoes(told, error))
-    begin = next((at for at, line in enumerate(told) if slots and is_topic(line) and not line.is_open), 0)
+    told = list(_without_echoes(_leaders_first(_without_what_passes(told, error, is_topic)), error))
+    steps = steps_of(next(same) for _, same in groupby(told, lambda line: (line.node, line.to, line.text)))
+    begin = next((at for at, (line, *_) in enumerate(steps) if slots and is_topic(line) and not line.is_open), 0)
 
     def weight(at: int) -> tuple[int, int]:
-        line = told[at]
+        line = steps[at][0]
         if is_topic(line) and not line.is_open:
             return 3, at
         if CUT.match(line.text):  # a message that is lost says so itself
             return -1, at
         return (2 if line.kind == CHANGE or (slots and at >= begin and is_frame(line)) else int(at >= begin)), at
 
-    told = [told[at] for at in sorted(sorted(range(len(told)), key=weight)[-LINES_MAX:])]
+    told = [line for at in sorted(sorted(range(len(steps)), key=weight)[-STEPS_MAX:]) for line in steps[at]]
     told = [next(same) for _, same in groupby(told, lambda line: (line.node, line.to, line.text))]
-    while told and told[0].kind == FAULT and RETURN.search(told[0].text):
+    while told and told[0].kind == FAULT and BACK.search(told[0].text):
         del told[0]
+    return told
+
+
+def steps_of(lines: Iterable[Line]) -> list[list[Line]]:
+    """What several nodes do one after the other is one step."""
+    steps: list[list[Line]] = []
+    for line in lines:
+        step = steps[-1] if steps else []
+        if step and all((one.to, one.text) == (line.to, line.text) and one.node != line.node for one in step):
+            step.append(line)
+        else:
+            steps.append([line])
+    return steps
+
+
+def _without_what_passes(lines: Sequence[Line], error: str, is_topic: Callable[[Line], bool]) -> Iterator[Line]:
+    """Without phase 1 where it only makes a leader, and without what is over before the story begins."""
+    begin = next((at for at, line in enumerate(lines) if is_topic(line) and not line.is_open), len(lines))
+    leads = [at for at in range(begin) if lines[at].text.startswith("leads")]
+    old = min(leads[-2:], default=0)  # the leader before the one with whom the story begins
+    late = [at for at in range(begin) if lines[at].is_open and lines[at].text.endswith("ms later.")]
+    is_about_words = error.startswith(("ONE", "PRO"))  # a node goes back on something that it has said long ago
+    for at, line in enumerate(lines):
+        later = [one for one in lines[at:begin] if one.node == line.node]
+        if line.is_open:
+            is_needed = error.startswith(("AGR", "LIV")) or (error.startswith("LIN") and "have voted" in line.text)
+            is_over = bool(leads) and (at < old or ROUND.findall(line.text)[:1] == ROUND.findall(lines[old].text))
+            is_told = is_about_words or (is_needed and (not is_over or at in late[-1:]))
+        elif is_about_words or at >= begin or not slots_in(error):
+            is_told = True
+        elif line.kind == FAULT:
+            is_told = not any(one.kind == FAULT and BACK.search(one.text) for one in later)
+        elif VERSION.search(line.text):
+            is_told = not any(VERSION.search(one.text) for one in later[1:])
+        else:
+            is_told = at not in leads[:-1]
+        if is_told and line.kind not in IDLE:
+            yield line
+
+
+def _leaders_first(lines: Iterable[Line]) -> list[Line]:
+    """A new leader asks for votes before it says that it leads. People expect it the other way round."""
+    told: list[Line] = []
+    for line in lines:
+        at = len(told)
+        while at and line.text.startswith("leads") and (told[at - 1].kind, told[at - 1].node) == ("Accept", line.node):
+            at -= 1
+        told.insert(at if at == len(told) or told[at].time_ns == line.time_ns else len(told), line)
     return told
 
 

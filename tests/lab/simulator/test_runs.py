@@ -133,10 +133,9 @@ def test_the_command_line() -> None:
     assert runner.invoke(cli, ["scenario", "nonsense"]).exit_code == 2
 
 
-def test_why_a_rule_is_needed(tmp_path: Path) -> None:
+def test_why_a_rule_is_needed() -> None:
     """The shortest run without it: few lines, in which the nodes vote for two values."""
-    film = tmp_path / "film.html"
-    told = CliRunner().invoke(cli, ["mutants", "phase1-minority", "--film", str(film)])
+    told = CliRunner().invoke(cli, ["mutants", "phase1-minority"])
     assert told.exit_code == 0
     *lines, end = told.stdout.split("\n\n✗ ")
     assert len(lines[0].splitlines()) < 30
@@ -145,7 +144,15 @@ def test_why_a_rule_is_needed(tmp_path: Path) -> None:
     assert "proposes another value" in end
     slot, rnd = re.findall(r"\d+", end)[:2]
     assert len(re.findall(rf"vote[sd] in slot {slot}, round {rnd}", lines[0])) >= 2, "one can count the majority"
-    assert '"rule":"Phase 1 needs a majority."' in film.read_text()
+
+
+def test_with_a_film_the_terminal_has_its_sentences(tmp_path: Path) -> None:
+    film = tmp_path / "film.html"
+    told = CliRunner().invoke(cli, ["mutants", "learner-minority", "--film", str(film)]).stdout
+    assert told.startswith("Here a slot counts as decided")
+    assert "asks the others to vote for" in told
+    assert len(re.findall(r"[.?]\s", told)) <= 30
+    assert '"rule":"A decision needs the votes of a majority."' in film.read_text()
 
 
 def test_the_films_of_a_gallery_tell_the_cause(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -158,7 +165,7 @@ def test_the_films_of_a_gallery_tell_the_cause(monkeypatch: pytest.MonkeyPatch) 
     }
     for shown in list(hang(causes, 1)):
         assert shown.film is not None
-        assert 3 < len(shown.film["events"]) <= 30
+        assert 3 < shown.sentences <= 30
         assert any(causes[shown.name] in event.text for event in shown.film["events"])
 
 

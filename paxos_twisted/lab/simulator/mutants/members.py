@@ -26,6 +26,7 @@ from paxos_twisted.storage.truncation import Prefix
     harm="A node applies commands that stand behind the seal. They do not fit its state, and it stops.",
 )
 def _behind_a_seal(put: Any) -> None:
+    """A seal is the command that ends a log when the members change. Here nodes also apply what stands behind it."""
     on_sealed = SimNode.on_sealed
 
     def mutated(self: SimNode, seal: Seal) -> None:
@@ -45,6 +46,7 @@ def _behind_a_seal(put: Any) -> None:
     harm="Nodes that are still in the old epoch take a healthy node for one with an old disk, and shut it out.",
 )
 def _epochs_mixed(put: Any) -> None:
+    """Each change of members begins a new epoch. Here nodes of different epochs speak with each other."""
     put(SimNode, "welcomes", lambda self, peer: self.driver is not None and peer.node in self.driver.addresses)
 
 
@@ -80,6 +82,7 @@ def _counts_as_before(put: Any, role: Callable[[Any], Any]) -> None:
     " is decided any more.",
 )
 def _learner_counts_old_members(put: Any) -> None:
+    """Five members become three. Here the leader still counts votes as if there were five."""
     _counts_as_before(put, lambda engine: engine.learner)
 
 
@@ -91,6 +94,7 @@ def _learner_counts_old_members(put: Any) -> None:
     "Nobody leads any more.",
 )
 def _proposer_counts_old_members(put: Any) -> None:
+    """Five members become three. Here nodes still count promises as if there were five."""
     _counts_as_before(put, lambda engine: engine.proposer)
 
 
@@ -102,6 +106,7 @@ def _proposer_counts_old_members(put: Any) -> None:
     "leads any more.",
 )
 def _election_counts_old_members(put: Any) -> None:
+    """Five members become three. Here nodes still count who would follow them as if there were five."""
     _counts_as_before(put, lambda engine: engine.leading.sticky)
 
 
@@ -123,6 +128,7 @@ def _without_bridges(put: Any) -> None:
     harm="A node tells of votes of the old epoch as if they were of the new one. Void commands would come back.",
 )
 def _old_votes_stay(put: Any) -> None:
+    """Each change of members begins a new epoch, with a new log. Here nodes keep the votes of the old one."""
     _keeps_old_records(put)
 
 
@@ -137,6 +143,7 @@ def _epaxos_old_votes_stay(put: Any) -> None:
     "epoch-not-durable", "The new log is on the disk before a node speaks in its epoch.", scenario="shrink-and-grow"
 )
 def _epoch_not_durable(put: Any) -> None:
+    """Each change of members begins a new epoch, with a new log. Here a loss of power brings the old log back."""
     _without_bridges(put)
     enter, cut_power = SimDisk.enter_epoch, SimDisk.cut_power
     before: dict[SimDisk, Any] = {}
@@ -156,6 +163,9 @@ def _epoch_not_durable(put: Any) -> None:
 
 @mutant("sessions-end-with-epoch", "Sessions go on in the next epoch.", scenario="members-change-multipaxos")
 def _sessions_end_with_epoch(put: Any) -> None:
+    """A client without an answer asks again. Here the nodes forget what they have done for it when the members
+    change."""
+
     def mutated(self: ReplicatedState, seal: Seal) -> None:
         self.sessions.table.take_over(self.sessions.table.like())
 
@@ -169,6 +179,7 @@ def _sessions_end_with_epoch(put: Any) -> None:
     harm="The new members begin without the old state, and decide the first slots a second time.",
 )
 def _leaves_at_once(put: Any) -> None:
+    """New members get the state from the old ones. Here a node that leaves throws its state away at once."""
     _without_bridges(put)
     enter = SimDisk.enter_epoch
     put(
@@ -182,9 +193,11 @@ def _leaves_at_once(put: Any) -> None:
     "id-is-enough",
     "A seal lets in a data directory, not whoever has its id.",
     scenario="same-id-other-disk",
-    harm="A node takes part with a new disk that no seal has let in.",
+    harm="A node has joined the new members with a disk that no seal has let in.",
 )
 def _id_is_enough(put: Any) -> None:
+    """A change of members, a seal, names each member's disk. Here any disk will do, if the node has the right
+    number."""
     look = SimNode._look_for_epoch
 
     def mutated(self: SimNode) -> None:
@@ -204,6 +217,8 @@ def _id_is_enough(put: Any) -> None:
     harm="A node that is no member any more goes on as if it were one.",
 )
 def _removed_node_stays(put: Any) -> None:
+    """A change of members, a seal, names who stays. Here a node does not look whether it is named."""
+
     def mutated(*given: Any) -> Standing:
         return msgspec.structs.replace(standing_in(*given), is_member=True, forgotten="")
 
@@ -217,6 +232,7 @@ def _removed_node_stays(put: Any) -> None:
     harm="A member that has missed the seal stays in the old epoch for ever.",
 )
 def _newer_epoch_ignored(put: Any) -> None:
+    """Each change of members, a seal, begins a new epoch. Here a node that was down meanwhile never asks about it."""
     put(SimNode, "_look_for_epoch", lambda self: None)
 
 
@@ -224,8 +240,13 @@ def _newer_epoch_ignored(put: Any) -> None:
     "new-at-once",
     "A new version goes on in the old format until a seal says otherwise.",
     scenario="versions-change-multipaxos",
+    harm="The node with the next version applies its log again, and gets other balances than before. So the nodes are "
+    "no longer copies of each other.",
 )
 def _new_at_once(put: Any) -> None:
+    """The next version of the bank counts money in another way, its format. Here a node uses that without waiting for
+    the others."""
+
     def mutated(self: SimNode) -> Application:
         application = self._cluster.workload.application(self.version)
         application.format = self.version
@@ -238,8 +259,12 @@ def _new_at_once(put: Any) -> None:
     "old-version-goes-on",
     "A version stops at a seal whose format it does not know.",
     scenario="versions-change-multipaxos",
+    harm="The node with the old version applies the same command, and gets another balance. So the nodes are no longer "
+    "copies of each other.",
 )
 def _old_version_goes_on(put: Any) -> None:
+    """The next version of the bank counts money in another way, its format. Here the old version goes on when the
+    cluster has switched to it."""
     start = SimNode.start
 
     def starting(self: SimNode, *given: Any) -> bool:

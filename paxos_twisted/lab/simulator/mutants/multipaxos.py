@@ -47,21 +47,25 @@ def _send_early(put: Any, kind: type) -> None:
 
 @mutant("learn-before-durable", "A Learn leaves only when the vote it tells of is durable.")
 def _learn_before_durable(put: Any) -> None:
+    """Here a node says that it has voted before the vote is on its disk."""
     _send_early(put, Learn)
 
 
 @mutant("promise-before-durable", "A Promise leaves only when the promised round is durable.")
 def _promise_before_durable(put: Any) -> None:
+    """Here a node sends its promise before that is on its disk."""
     _send_early(put, Promise)
 
 
 @mutant("prepare-before-durable", "A Prepare leaves only when its round is durable at its owner.")
 def _prepare_before_durable(put: Any) -> None:
+    """Here a node asks for promises before its round is on its disk."""
     _send_early(put, Prepare)
 
 
 @mutant("own-vote-before-durable", "A node's own vote counts only when it is durable.")
 def _own_vote_before_durable(put: Any) -> None:
+    """Here a leader counts its own vote before that is on its disk."""
     put(Outbox, "when_durable", lambda self, action, vote: action(vote))
 
 
@@ -70,6 +74,7 @@ def _own_vote_before_durable(put: Any) -> None:
 
 @mutant("round-reused", "After a restart a proposer starts above every round it may have used.", stress="crashes")
 def _round_reused(put: Any) -> None:
+    """Here a node that starts again may take a round that it has used before."""
     increase, prepare = Proposer.increase_crnd, Acceptor.handle_prepare
 
     def increased(self: Proposer, above: int = NO_ROUND) -> None:
@@ -89,6 +94,8 @@ def _round_reused(put: Any) -> None:
 
 @mutant("restart-forgets-promise", "A restart reads the promised round back.", stress="crashes")
 def _restart_forgets_promise(put: Any) -> None:
+    """Here a node that starts again has forgotten what it has promised."""
+
     def mutated(node: NodeId, entries: Sequence[Any], *rest: Any) -> Any:
         return restore(node, [entry for entry in entries if not isinstance(entry, Promised)], *rest)
 
@@ -97,6 +104,8 @@ def _restart_forgets_promise(put: Any) -> None:
 
 @mutant("restart-forgets-votes", "A restart reads the votes back.", stress="crashes")
 def _restart_forgets_votes(put: Any) -> None:
+    """Here a node that starts again has forgotten its votes."""
+
     def mutated(node: NodeId, entries: Sequence[Any], *rest: Any) -> Any:
         kept = [Promised(entry.rnd) if isinstance(entry, Voted) else entry for entry in entries]
         return restore(node, kept, *rest)
@@ -106,6 +115,8 @@ def _restart_forgets_votes(put: Any) -> None:
 
 @mutant("rotten-vote-is-no-vote", "A vote that cannot be read back is neither none nor a guess: silence.", 200, "rot")
 def _rotten_vote_is_no_vote(put: Any) -> None:
+    """Here a node skips a damaged record on its disk, as if it had never written it."""
+
     def mutated(node: NodeId, entries: Any, lost: Any, *rest: Any) -> Any:
         return restore(node, entries, [], *rest)
 
@@ -117,6 +128,7 @@ def _rotten_vote_is_no_vote(put: Any) -> None:
 
 @mutant("accept-does-not-raise-round", "An Accept raises the promised round as a Prepare does.")
 def _accept_does_not_raise_round(put: Any) -> None:
+    """A vote in a round is a promise of that round, too. Here a node does not keep that in mind."""
     handle = Acceptor.handle_accept
 
     def mutated(self: Acceptor, accept: Accept) -> Learn | None:
@@ -130,6 +142,7 @@ def _accept_does_not_raise_round(put: Any) -> None:
 
 @mutant("accept-below-promise", "An acceptor votes for nothing below the round it has promised.")
 def _accept_below_promise(put: Any) -> None:
+    """Here a node votes in a low round, although it has promised a higher one."""
     on_accept = MultiPaxos._on_accept
 
     def mutated(self: MultiPaxos, accept: Accept) -> None:
@@ -142,6 +155,7 @@ def _accept_below_promise(put: Any) -> None:
 
 @mutant("promise-below-promise", "An acceptor promises only rounds higher than the one it has promised.")
 def _promise_below_promise(put: Any) -> None:
+    """Here a node promises a low round, although it has promised a higher one."""
     on_prepare = Leading.on_prepare
 
     def mutated(self: Leading, prepare: Prepare) -> None:
@@ -155,6 +169,7 @@ def _promise_below_promise(put: Any) -> None:
 
 @mutant("promise-omits-decided", "A promise lists the votes in decided slots, too.")
 def _promise_omits_decided(put: Any) -> None:
+    """Here a promise leaves out the votes in slots that the node knows to be decided."""
     on_prepare = Leading.on_prepare
 
     def mutated(self: Leading, prepare: Prepare) -> None:
@@ -173,6 +188,7 @@ def _promise_omits_decided(put: Any) -> None:
     " and may put another command there.",
 )
 def _truncated_looks_empty(put: Any) -> None:
+    """Nodes delete old votes to save room. Here a promise does not say that some are gone."""
     send_after = Outbox.send_after
 
     def mutated(self: Outbox, receivers: tuple[NodeId, ...], message: Any) -> None:
@@ -201,16 +217,19 @@ def _note_with(put: Any, better: Callable[[int, int], bool]) -> None:
 
 @mutant("any-vrnd", "Phase 1 takes the vote of the highest round, not just any.", 80, "limp")
 def _any_vrnd(put: Any) -> None:
+    """A new leader may hear of different votes for one slot. Here it takes the one that it hears last."""
     _note_with(put, lambda new, old: True)
 
 
 @mutant("lowest-vrnd", "Phase 1 takes the vote of the highest round, not of the lowest.", 80, "limp")
 def _lowest_vrnd(put: Any) -> None:
+    """A new leader may hear of different votes for one slot. Here it takes the one of the lowest round."""
     _note_with(put, lambda new, old: new < old)
 
 
 @mutant("promise-of-any-round", "Only promises of exactly the current round count.", 120, "late promises")
 def _promise_of_any_round(put: Any) -> None:
+    """Here a node that wants to lead also counts late promises for its earlier rounds."""
     handle = Proposer.handle_promise
 
     def mutated(self: Proposer, promise: Promise) -> list[Accept] | None:
@@ -221,6 +240,7 @@ def _promise_of_any_round(put: Any) -> None:
 
 @mutant("phase1-minority", "Phase 1 needs a majority.", 60, "limp")
 def _phase1_minority(put: Any) -> None:
+    """Here a node leads with one promise less than a majority. Of three nodes, its own is enough."""
     init = Proposer.__init__
 
     def mutated(self: Proposer, *args: Any, **options: Any) -> None:
@@ -232,6 +252,7 @@ def _phase1_minority(put: Any) -> None:
 
 @mutant("phase1-binds-nothing", "What phase 1 finds voted for is proposed again.")
 def _phase1_binds_nothing(put: Any) -> None:
+    """Here a new leader ignores the votes that were cast before it, its own too."""
     put(Proposer, "_bind", lambda self: [])
 
 
@@ -243,12 +264,14 @@ def _phase1_binds_nothing(put: Any) -> None:
     harm="Nobody proposes anything for the hole. No slot behind it can be applied, and clients wait for ever.",
 )
 def _no_noops(put: Any) -> None:
+    """A new leader may find votes in a slot, and none in the slot before. Here it leaves that hole open."""
     bind = Proposer._bind
     put(Proposer, "_bind", lambda self: [a for a in bind(self) if a.values != NOOP * a.count])
 
 
 @mutant("new-commands-too-low", "New commands begin above every slot that phase 1 has bound.")
 def _new_commands_too_low(put: Any) -> None:
+    """Here a new leader puts new commands into slots in which it has found votes."""
     handle = Proposer.handle_promise
 
     def mutated(self: Proposer, promise: Promise) -> list[Accept] | None:
@@ -267,6 +290,7 @@ def _new_commands_too_low(put: Any) -> None:
     harm="More is open than fits into one message. The cluster never gets past these slots.",
 )
 def _bound_bytes_forgotten(put: Any) -> None:
+    """A promise lists all open votes, so there must not be too many. Here each new leader adds more."""
     take = Proposer._take_commands
 
     def mutated(self: Proposer, accepts: list[Accept]) -> None:
@@ -282,6 +306,7 @@ def _bound_bytes_forgotten(put: Any) -> None:
 
 @mutant("learner-minority", "A decision needs the votes of a majority.")
 def _learner_minority(put: Any) -> None:
+    """Here a slot counts as decided with one vote less than a majority."""
     init = Learner.__init__
 
     def mutated(self: Learner, node: NodeId, nodes: int) -> None:
@@ -293,6 +318,8 @@ def _learner_minority(put: Any) -> None:
 
 @mutant("learner-mixes-rounds", "Votes of different rounds never add up.", 5, scenario="mixed-round-learns")
 def _learner_mixes_rounds(put: Any) -> None:
+    """Here a leader adds up votes of different rounds."""
+
     def mutated(self: Learner, slot: int, count: int, rnd: int, values: bytes | None, sender: NodeId | None) -> Any:
         tally = self.tallies.at(slot)
         return merge(self, slot, count, rnd if tally is None or tally.values is None else tally.rnd, None, sender)
@@ -311,6 +338,8 @@ def _learner_mixes_rounds(put: Any) -> None:
 
 @mutant("learner-counts-twice", "A node's vote counts once, however often it is heard.", 60)
 def _learner_counts_twice(put: Any) -> None:
+    """Here a leader counts a vote again when it hears of it again, its own too."""
+
     class Bag(list[NodeId]):
         def add(self, node: NodeId) -> None:
             self.append(node)
@@ -325,6 +354,7 @@ def _learner_counts_twice(put: Any) -> None:
 
 @mutant("catch-up-tells-votes", "Catch-up tells decided values only, never votes.", 60)
 def _catch_up_tells_votes(put: Any) -> None:
+    """A node that is behind asks another one what is decided. Here it is told mere votes, too."""
     on_request = MultiPaxos.on_catch_up_request
 
     def mutated(self: MultiPaxos, request: Any) -> None:
@@ -346,6 +376,8 @@ def _catch_up_tells_votes(put: Any) -> None:
     "Slots are applied in order, without holes.",
 )
 def _apply_over_holes(put: Any) -> None:
+    """Here a node applies a decided slot although one before it is still open."""
+
     def mutated(self: MultiPaxos, decisions: Any) -> None:
         for decision in decisions:
             self._apply(decision)
@@ -359,6 +391,7 @@ def _apply_over_holes(put: Any) -> None:
 
 @mutant("no-session-table", "A repeated request is answered from the session table and not executed again.")
 def _no_session_table(put: Any) -> None:
+    """A client without an answer asks again. Here the nodes do not remember what they have done for it."""
     find = Sessions.find
 
     def mutated(self: Sessions, command: Any) -> None:
@@ -374,6 +407,7 @@ def _no_session_table(put: Any) -> None:
     "sessions",
 )
 def _expired_session_forgotten(put: Any) -> None:
+    """Nodes forget a client after some time. Here they take its repeated request for a new one."""
     find = Sessions.find
 
     def mutated(self: Sessions, command: Any) -> Any:
@@ -384,11 +418,14 @@ def _expired_session_forgotten(put: Any) -> None:
 
 @mutant("snapshot-without-sessions", "The session table is in the snapshot.", 60, "snapshots")
 def _snapshot_without_sessions(put: Any) -> None:
+    """A snapshot is a copy of a node's state. Here it lacks what clients were answered, so a repeated request looks
+    new."""
     put(ReplicatedState, "tables", lambda self: dict(enumerate(self.application.tables())))
 
 
 @mutant("series-forgotten", "What a series was told is kept, as of every request.", 80, "series")
 def _series_forgotten(put: Any) -> None:
+    """A series is one request with several operations. Here the nodes do not remember that they have done it."""
     find = Sessions.find
 
     def mutated(self: Sessions, one: Any) -> Any:
@@ -406,6 +443,7 @@ def _series_forgotten(put: Any) -> None:
     harm="A node applies only half of a series. The other operations are lost.",
 )
 def _series_in_halves(put: Any) -> None:
+    """A series is one request with several operations. Here a node stops in the middle of it."""
     apply_series = ReplicatedState._apply_series
 
     def mutated(self: ReplicatedState, slot: Slot, series: Series[Any]) -> Any:
@@ -417,6 +455,7 @@ def _series_in_halves(put: Any) -> None:
 
 @mutant("install-lowers-round", "Installing a snapshot keeps the promised round.", 60, "snapshots")
 def _install_lowers_round(put: Any) -> None:
+    """A node that is far behind gets a snapshot, a copy of another node's state. Here it forgets its promise then."""
     on_installed = MultiPaxos.on_installed
 
     def mutated(self: MultiPaxos, slot: int) -> None:
@@ -432,6 +471,8 @@ def _install_lowers_round(put: Any) -> None:
     harm="A client is told that its command is done, although it was never decided.",
 )
 def _deposed_answers_from_queue(put: Any) -> None:
+    """Here a node that cannot get a command decided answers the client all the same."""
+
     def mutated(self: Driver, returned: Returned) -> None:
         commands = self.state.decoder.decode(array_of(returned.batch.body, returned.batch.count))
         for command in commands:
@@ -448,6 +489,8 @@ def _deposed_answers_from_queue(put: Any) -> None:
     stress="haste",
 )
 def _proposed_called_refused(put: Any) -> None:
+    """Here a leader that is replaced tells clients that their commands have failed, although they may still be
+    decided."""
     hand_back = Driver._hand_back
 
     def mutated(self: Driver, returned: Returned) -> None:
@@ -464,6 +507,7 @@ def _proposed_called_refused(put: Any) -> None:
     harm="The leader stamps a command with the wrong year. An auction would close at once, or never.",
 )
 def _own_date(put: Any) -> None:
+    """The leader writes the date into commands. Here it believes its own clock, and does not ask the others."""
     put(AgreedTime, "hear", lambda self, node, own_ms: None)
 
 
@@ -475,6 +519,7 @@ def _own_date(put: Any) -> None:
     harm="The leader stamps a command with the wrong year. An auction would close at once, or never.",
 )
 def _date_that_jumps(put: Any) -> None:
+    """The leader writes the date into commands. Here nodes believe a clock at once that somebody has set."""
     put(AgreedTime, "own_ms", property(lambda self: self._wall_ms()))
 
 
@@ -486,6 +531,7 @@ def _date_that_jumps(put: Any) -> None:
     harm="An operation has failed, but what it wrote until then is still there.",
 )
 def _half_an_operation(put: Any) -> None:
+    """An operation may fail after it has changed something. Here that change is not undone."""
     put(replicated, "undo", list.clear)
 
 
@@ -497,6 +543,7 @@ def _half_an_operation(put: Any) -> None:
     harm="One node refuses a command because the state is full, and another one does not.",
 )
 def _quota_at_any_time(put: Any) -> None:
+    """The state has a size limit, and a full one refuses commands. Here each node measures it at other moments."""
     apply = ReplicatedState.apply
 
     def mutated(self: ReplicatedState, slot: Slot, commands: Any) -> list[Any]:
@@ -517,6 +564,8 @@ def _quota_at_any_time(put: Any) -> None:
     harm="Each snapshot is replaced before the slow node has all of it. That node never catches up.",
 )
 def _newer_snapshot_while_fetched(put: Any) -> None:
+    """A node that is far behind fetches a snapshot, a copy of another node's state. Here that one does not keep it long
+    enough."""
     put(Laggards, "need_log", lambda self, log_bytes: False)
 
 
@@ -528,6 +577,7 @@ def _newer_snapshot_while_fetched(put: Any) -> None:
     harm="A node calls itself ready, although it lacks much that was decided long ago.",
 )
 def _ready_without_majority(put: Any) -> None:
+    """A node calls itself ready when it has caught up. Here it does not ask how far the others are."""
     look = Readiness.look
 
     def mutated(self: Readiness, own: Any, told: Any, needed: int, now_ms: int) -> None:
@@ -544,6 +594,7 @@ def _ready_without_majority(put: Any) -> None:
     harm="The node that lags keeps more and more votes that it cannot apply. Its memory has no bound.",
 )
 def _laggard_keeps_all(put: Any) -> None:
+    """A node that is far behind cannot apply new commands yet. Here it keeps all of them in memory."""
     on_accept = MultiPaxos._on_accept
 
     def mutated(self: MultiPaxos, accept: Accept) -> None:

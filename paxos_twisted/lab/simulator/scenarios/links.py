@@ -81,7 +81,7 @@ def old_leader_read(stage: Stage) -> None:
 
         cluster.set_clock_rate(old, 0.02)
         cluster.network.filter = only_questions
-        cluster.tell(old, "is cut off, but for its question whether it still leads; answers may come late")
+        cluster.tell(old, "is cut off: it can only ask whether it still leads, and the answers may come late")
         cluster.run_until(
             lambda old=old: cluster.leader() not in (None, old),  # type: ignore[misc]
             cluster.liveness_ms(),
