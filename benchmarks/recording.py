@@ -1,6 +1,6 @@
 """What it costs a node that it always records its last minute, while nobody looks at the live page.
 
-    python -m benchmarks.recording [--connections 64] [--outstanding 1] [--turns 120] [--seconds 0.3]
+    python -m benchmarks.recording [--connections 64] [--outstanding 1] [--turns 100] [--seconds 0.3]
 
 Two clusters differ by more than that. So the same processes work with and without it, in short turns.
 """
@@ -55,7 +55,7 @@ def compare(pids: dict[str, int], turn: Turn, turns: int, unit: str) -> None:
     "--connections", default=64, show_default=True, type=click.IntRange(0), help="Clients; 0: an idle cluster."
 )
 @click.option("--outstanding", default=1, show_default=True, type=COUNT, help="Requests under way, of each.")
-@click.option("--turns", default=120, show_default=True, type=click.IntRange(min=2), help="With, and as many without.")
+@click.option("--turns", default=100, show_default=True, type=click.IntRange(min=2), help="With, and as many without.")
 @click.option("--seconds", default=0.3, show_default=True, type=LENGTH, help="Length of a turn.")
 @click.option("--directory", type=PLACE, help="Where the nodes write; default: a new folder here.")
 def main(connections: int, outstanding: int, turns: int, seconds: float, directory: Path | None) -> None:
