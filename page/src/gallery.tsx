@@ -22,7 +22,7 @@ export function Gallery({ entries }: { entries: Entry[] }) {
           <section>
             <h2>{ENGINES[engine]}</h2>
             <ul>{mine.map(({ name, rule, film, sentences }) => film && (
-              <li><a href={`#${name}`}><b>{rule}</b><span>{quoted(film.events.at(-1)!.text)}</span><small>{name} · {sentences} sentences</small></a></li>
+              <li><a href={`#${name}`}><b>{rule}</b><span>{quoted(film.events.at(film.events[0]!.kind === "instead" ? 0 : -1)!.text)}</span><small>{name} · {sentences} sentences</small></a></li>
             ))}</ul>
             {without.length > 0 && <details><summary>Without a film: {without.length}</summary>
               <ul>{without.map(({ name, rule }) => <li><b>{rule}</b><span>No run of a cluster was found that misses it. See <code>paxossim mutants {name}</code></span></li>)}</ul></details>}

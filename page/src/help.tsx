@@ -11,7 +11,7 @@ export function toggleHelp(): void {
 
 const CLIENTS = ["Small squares", "These are clients. A full one has its answer, and a hollow one waits. Red ones wait longer than usual."] as const;
 const LINES = ["Lines between the nodes", "Messages. Time runs to the right. Click on a message to see what led to it and what came of it. A message that is lost is red."] as const;
-const KEYS = ["Keys", "Space stops the film, and lets it go on; with shift, backwards. The arrow keys move by a millisecond, with shift to the next event; on the time line they take larger steps."] as const;
+const KEYS = ["Keys", "Space stops the film, and lets it go on; with shift, backwards. The arrow keys move by a millisecond, with shift to the next event; on the time line they take larger steps. From a chosen message, up and down lead to its cause and its effect, and Escape leads back."] as const;
 
 const LED = [
   ["Circles", "Each circle is a node: a computer with a copy of all data. The full one leads. The others follow it."], CLIENTS, LINES,

@@ -35,7 +35,7 @@ function open(): void {
   if (file.parts) { parts = file.parts; return visit(); }
   if (file.live && !file.told) return watch(new Live(file));
   const one = file.told ? Live.recorded(file) : new Film(file);
-  const faults = one.file.events.filter((event) => event.kind === "fault"), fault = file.told ? faults.at(-1) : faults[0];
+  const faults = one.file.events.filter((event) => event.kind === "fault" && event.t >= one.file.start), fault = file.told ? faults.at(-1) : faults[0];
   if (one.file.rule) { speed.value = 2; playing.value = true; } // one has to read along
   t.value = query.has("t") ? Math.min(one.file.end, one.file.start + Number(query.get("t"))) : one.file.proof?.length ? one.file.end : fault && !one.file.rule ? fault.t - 12 : one.file.start;
   film.value = one;
@@ -209,7 +209,7 @@ function Story() {
     <ol class="story" ref={list}>
       {events.map((event, i) => (
         <li key={i} class={`${event.kind} ${i === current ? "current" : i > current ? "later" : ""}`}>
-          <button onClick={() => { go(event.t); chosen.value = null; }}><time>{f.file.rule ? i + 1 : since(f, event)}</time><span>{quoted(event.text)}</span></button>
+          <button onClick={() => { go(within(event.t)); chosen.value = null; }}><time>{f.file.rule ? i + 1 : since(f, event)}</time><span>{quoted(event.text)}</span></button>
         </li>
       ))}
     </ol></>

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 from browser import CHROMIUM, Browser
+from msgspec.structs import replace
 
 from paxos_twisted.core.multipaxos.messages import HeartbeatReply, HeartbeatRequest
 from paxos_twisted.observe.film import Event, Film
@@ -96,6 +97,13 @@ def test_a_node_of_which_nobody_tells_is_not_called_down(page: Browser, tmp_path
     )
     assert headline(page, 1000) == "Node 1 leads. Nothing is known of node 3."
     assert headline(page, 3000) == "Node 1 leads. All nodes are up."
+
+
+def test_a_film_does_not_open_at_a_fault_that_is_older_than_it(page: Browser, tmp_path: Path) -> None:
+    story = [Event(1_000_000, 2, "fault", "Node 2 is dead."), Event(2_000_000, 2, "return", "Node 2 is heard again.")]
+    nodes = [told(node, [(7000, "leader" if node == 1 else "follower", 1, 1001)]) for node in (1, 2, 3)]
+    show(page, tmp_path, *(replace(one, story=story) for one in nodes))
+    assert page.run("document.querySelector('h1').innerText").startswith("Node 1 leads.")
 
 
 def test_a_partition_is_told_of_the_node_that_is_cut_off(page: Browser, tmp_path: Path) -> None:
