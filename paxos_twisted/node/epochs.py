@@ -85,7 +85,7 @@ class Epochs(Service):
         """What archives may still want from before the members changed."""
         self._node = node
         self._since = Since(node.config.node(node.node).data_dir)
-        self._learner = Learner(node.config.shared, self._apis_at)
+        self.learner = Learner(node.config.shared, self._apis_at)
         self._is_told = False  # of a newer epoch, by a peer that may have no majority without this node
         self._next: DelayedCall | None = None  # None while it looks
 
@@ -97,14 +97,14 @@ class Epochs(Service):
     def stopService(self) -> None:
         """End it."""
         super().stopService()
-        self._learner.is_stopped = True
+        self.learner.is_stopped = True
         if self._next is not None and self._next.active():
             self._next.cancel()
 
     def learner_status(self) -> LearnerStatus | None:
         """For /status."""
         parts = self._node.parts
-        return self._learner.status if parts is not None and not parts.driver.participation.standing.founders else None
+        return self.learner.status if parts is not None and not parts.driver.participation.standing.founders else None
 
     def since_ms(self) -> dict[str, int]:
         """Since when each member is one, by its id. For /status."""
@@ -218,7 +218,7 @@ class Epochs(Service):
             found.addCallback(self._look_again)
 
     def _look_again(self, _: object) -> None:
-        self._look_in(0 if self._is_told else SOON_S if self._learner.has_state else LOOK_S)
+        self._look_in(0 if self._is_told else SOON_S if self.learner.has_state else LOOK_S)
 
     def _apis_at(self, seats: Sequence[Seat]) -> dict[NodeId, NodeApi]:
         """The pages of the other nodes: of those of the configuration, and of these."""
@@ -233,7 +233,7 @@ class Epochs(Service):
 
     def _search(self, standing: Standing, identity: str, place: Place) -> Found | None:
         """In a thread: ask the others. A new node learns meanwhile. `place`: how far this node is in its own epoch."""
-        learner = self._learner
+        learner = self.learner
         if standing.founders:
             learner.forget()
         if not learner.has_state:
