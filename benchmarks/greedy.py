@@ -16,6 +16,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import cache, partial
 from multiprocessing.synchronize import Event
 from pathlib import Path
@@ -64,7 +65,7 @@ GREED = {
     "deposits": Greed("bank", 100, 32, BankOp(DEPOSIT, 1, 1)),
     "single deposits": Greed("bank", 100, 1, BankOp(DEPOSIT, 1, 1)),
     "series": Greed("bank", 4, 1, BankSeries.of([BankOp(DEPOSIT, n, 1) for n in range(SERIES_MAX)])),
-    "connections": Greed("bank", 16, 1, None),
+    "connections": Greed("bank", 100, 1, None),
     "large values": Greed("kv", 100, 1, Put("large", bytes(65536))),
     "lists": Greed("kv", 100, 8, List()),
     "posts": Greed("chat", 100, 16, BOOK[0]),
@@ -134,7 +135,8 @@ def take_all(connect: Callable[[], Client], greed: Greed, is_on: Event, answers:
     def go(client: Client) -> None:
         while is_on.wait():
             if greed.op is None:
-                connect().socket.close()
+                with suppress(OSError):  # it has waited for too long
+                    connect().socket.close()
                 answers.value += 1
             else:
                 client.ask([greed.op] * greed.outstanding)

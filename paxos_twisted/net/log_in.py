@@ -27,6 +27,13 @@ class LogIn:
         self._wrong: Counter[int] = Counter()  # in this minute, by name; thousands of names share a place with another
         self._since_s = clock.seconds()
 
+    def is_operator(self, who: Who | None) -> bool:
+        """Whether this is a certificate of the operator or of a node, and still counts."""
+        try:
+            return who is not None and not self.number_of(who, "")
+        except Stranger:
+            return False
+
     def number_of(self, who: Who | None, token: str, *, is_in: bool = False) -> int:
         """The number of the user, see `Users.number_of`. `is_in`: it was let in before, so this is no guess.
 

@@ -15,7 +15,9 @@ executed, as in our systemd unit.
 
 import ssl
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from twisted.internet.interfaces import IAddress
@@ -24,6 +26,7 @@ from twisted.python.failure import Failure
 from zope.interface import directlyProvides, providedBy  # type: ignore[import-untyped]
 
 from paxos_twisted.identity import GUEST, Identity, Papers, Stranger, Who, why_not
+from paxos_twisted.net.churn import Churn, Waiting
 from paxos_twisted.net.reactor import Clock
 
 RECORD_BYTES: Final = 16_384
@@ -45,6 +48,7 @@ class Handshakes:
     """Those who prove their names to a node, one after the other: nobody else waits until all of them have done so."""
 
     def __init__(self, clock: Clock) -> None:
+        self.churn = Churn(clock)
         self._clock = clock
         self._waiting: deque[Encrypted] = deque()
         self._left = HANDSHAKES_AT_ONCE
@@ -93,6 +97,7 @@ class Encrypted(Protocol):
         self.inner = inner
         self.who: Who | None = None
         """The other side, once it has proved that, or GUEST; None for ever, if it speaks clear text."""
+        self.on_lost: Callable[[Who | None], object] = lambda who: None
         self._papers = papers
         self._node = node
         self._handshakes = handshakes
@@ -199,6 +204,7 @@ class Encrypted(Protocol):
         if self._trouble:
             reason = Failure(TlsError(self._trouble))
         self._is_lost = True
+        self.on_lost(self.who)
         inner = self.inner
         del self.inner  # it knows this object, and garbage collection is rare here
         inner.connectionLost(reason)
@@ -248,6 +254,7 @@ class EncryptedPort(Factory[Protocol]):
         self.identity = identity
         self.handshakes = handshakes
         self.refusal = refusal
+        self._is_closed = False
 
     def doStart(self) -> None:
         """Somebody listens."""
@@ -255,12 +262,22 @@ class EncryptedPort(Factory[Protocol]):
 
     def doStop(self) -> None:
         """Nobody does any more."""
+        self._is_closed = True
         self.factory.doStop()
 
     def buildProtocol(self, addr: IAddress | None) -> Protocol | None:
-        """Accept a connection."""
-        inner = self.factory.buildProtocol(addr)
-        return None if inner is None else self.accept(inner, self.identity.papers)
+        """Accept a connection: now, or when it is its turn."""
+        churn, host = self.handshakes.churn, getattr(addr, "host", "")
+        let_in = partial(self._let_in, addr, host)
+        return Waiting(churn, host, let_in) if churn.must_wait(host) else let_in()
+
+    def _let_in(self, addr: IAddress | None, host: str) -> Protocol | None:
+        inner = None if self._is_closed else self.factory.buildProtocol(addr)
+        if inner is None:
+            return None
+        encrypted, churn = self.accept(inner, self.identity.papers), self.handshakes.churn
+        encrypted.on_lost = partial(churn.on_lost, host, since_s=churn.clock.seconds())
+        return encrypted
 
     def accept(self, inner: Any, papers: Papers) -> Encrypted:
         """Put TLS below a protocol."""

@@ -306,6 +306,7 @@ class NodeService(MultiService):
         """The first parts of this process are there: listen, dial, and let time pass."""
         self.turn.before = parts.clients.take_in
         self.turn.after = self._after_turn
+        self._handshakes.churn.is_free = parts.clients.log_in.is_operator
         self.inputs.flush()  # applies what the log holds behind the snapshot
         if self.failure:
             return

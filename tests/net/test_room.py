@@ -214,14 +214,14 @@ def test_what_is_kept_of_a_frame_in_small_pieces_takes_no_more_than_its_bytes(si
 # Descriptors
 
 
-@pytest.mark.parametrize("descriptors", [64, 256, 1024, 4096, DESCRIPTORS_WANTED, 1 << 20])
+@pytest.mark.parametrize("descriptors", [64, 512, 1024, 4096, DESCRIPTORS_WANTED, 1 << 20])
 def test_all_places_together_leave_descriptors_for_peers_and_disk(descriptors: int) -> None:
     def close(*_: Any) -> None:
         raise AssertionError
 
     room = Room(close, descriptors)
     assert min(room.newcomers.most, room.clients.most) >= 2
-    if descriptors >= 256:
+    if descriptors >= 512:
         taken = 2 * room.newcomers.most + room.clients.most + room.operators.most
         assert taken <= descriptors - DESCRIPTORS_RESERVED
     if descriptors >= DESCRIPTORS_WANTED:

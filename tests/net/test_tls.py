@@ -242,7 +242,7 @@ def test_an_open_port_takes_everybody_and_knows_whom(certs: Path) -> None:
 
 def test_one_turn_is_never_full_of_handshakes(certs: Path) -> None:
     turn: list[Callable[..., object]] = []
-    clock = SimpleNamespace(callLater=lambda _, call: turn.append(call))
+    clock = SimpleNamespace(callLater=lambda _, call: turn.append(call), seconds=float)
     handshakes, papers = Handshakes(cast(Any, clock)), Identity(certs / "node-1.crt")
     talks, servers = [], []
     for _ in range(4 * HANDSHAKES_AT_ONCE):

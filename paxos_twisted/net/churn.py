@@ -1,0 +1,103 @@
+"""Whoever connects and leaves all the time is let in slowly: a handshake costs as much as a hundred commands.
+
+It is paid before anybody has proved a name. So it counts for the address, and only once the connection has ended early.
+Those who stay cost their address nothing, however many come at once. Nor do nodes and the operator.
+
+Of those who wait, the last one goes first. Whoever shares his address with the greedy one need not wait for his hundred
+connections then, and no handshake is wasted on somebody who has given up.
+"""
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from twisted.internet.protocol import Protocol
+
+from paxos_twisted.identity import Who
+from paxos_twisted.limits import WAITING_CONNECTIONS_MAX
+from paxos_twisted.net.reactor import Clock
+
+STAY_S: Final = 60.0
+"""A connection that has lasted so long was worth its handshake."""
+
+PRICE_S: Final = 0.05
+"""Any other one puts its address so much in debt. Time pays it back: 20 connections a second are free."""
+
+CREDIT_S: Final = 10.0
+"""An address that owes more is let in slowly: after 200 connections in a row."""
+
+DEBT_MAX_S: Final = 15.0
+"""So it is forgiven five seconds after it has stopped."""
+
+PAUSE_S: Final = 0.025
+"""Between two connections of such an address: a handshake takes a tenth of that."""
+
+ADDRESSES_MAX: Final = 4096
+"""So many debts are remembered. One more takes the place of the oldest."""
+
+
+class Churn:
+    """Knows the addresses whose connections end early, on all ports of a node."""
+
+    def __init__(self, clock: Clock) -> None:
+        self.is_free: Callable[[Who | None], bool] = lambda who: True
+        """Whose connections do not count."""
+        self.clock = clock
+        self._paid_at: dict[str, float] = {}  # when an address will owe nothing
+        self._waiting: dict[str, list[Waiting]] = {}  # by address; one timer runs for each
+
+    def must_wait(self, host: str) -> bool:
+        """Whether a new connection from there has to."""
+        return host in self._paid_at and self._paid_at[host] - self.clock.seconds() > CREDIT_S
+
+    def on_lost(self, host: str, who: Who | None, since_s: float) -> None:
+        """A connection has ended that was let in at `since_s`. `who`: whom its certificate has named."""
+        now = self.clock.seconds()
+        if now - since_s < STAY_S and not self.is_free(who):
+            self._paid_at[host] = min(max(self._paid_at.pop(host, now), now) + PRICE_S, now + DEBT_MAX_S)
+            if len(self._paid_at) > ADDRESSES_MAX:
+                del self._paid_at[next(iter(self._paid_at))]
+
+    def add(self, host: str, waiting: "Waiting") -> None:
+        """Let it in when it is its turn. If too many wait, the first one goes of the address that has most."""
+        if host not in self._waiting:
+            self._waiting[host] = []
+            self.clock.callLater(PAUSE_S, self._let_in, host)
+        self._waiting[host].append(waiting)
+        if sum(map(len, self._waiting.values())) > WAITING_CONNECTIONS_MAX:
+            max(self._waiting.values(), key=len).pop(0).transport.abortConnection()
+
+    def _let_in(self, host: str) -> None:
+        if self._waiting[host]:
+            self.clock.callLater(PAUSE_S, self._let_in, host)
+            self._waiting[host].pop().go_in()
+        else:
+            del self._waiting[host]
+
+
+class Waiting(Protocol):
+    """A connection that is not read yet. It takes none of the places that its port has for others.
+
+    Args:
+        build: makes the protocol that takes it over; None: the port is closed.
+    """
+
+    transport: Any
+
+    def __init__(self, churn: Churn, host: str, build: Callable[[], Protocol | None]) -> None:
+        self._churn = churn
+        self._host = host
+        self._build = build
+
+    def connectionMade(self) -> None:
+        self.transport.pauseProducing()
+        self._churn.add(self._host, self)
+
+    def go_in(self) -> None:
+        """It is its turn."""
+        protocol = self._build()
+        if protocol is None:
+            self.transport.abortConnection()
+            return
+        self.transport.protocol = protocol
+        self.transport.resumeProducing()
+        protocol.makeConnection(self.transport)  # type: ignore[no-untyped-call]

@@ -1,0 +1,109 @@
+"""Somebody connects and leaves all the time. Who has to wait for that?"""
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+from twisted.internet.address import IPv4Address
+from twisted.internet.error import ConnectionDone
+from twisted.internet.protocol import Factory, Protocol
+from twisted.internet.task import Clock
+from twisted.internet.testing import StringTransport
+from twisted.python.failure import Failure
+
+from paxos_twisted.authority import issue
+from paxos_twisted.core.command import UserChange
+from paxos_twisted.core.users import Users
+from paxos_twisted.identity import GUEST, Identity, Who
+from paxos_twisted.limits import WAITING_CONNECTIONS_MAX
+from paxos_twisted.net.churn import CREDIT_S, DEBT_MAX_S, PAUSE_S, PRICE_S, STAY_S
+from paxos_twisted.net.log_in import LogIn
+from paxos_twisted.net.tls import Encrypted, EncryptedPort, Handshakes
+
+GREEDY, OTHER = "192.0.2.1", "192.0.2.2"
+MANY = 2 * int(CREDIT_S / PRICE_S)
+
+
+class Port:
+    """Of a node that knows no user but the operator."""
+
+    def __init__(self, certs: Path) -> None:
+        issue(certs, "demo", {1: []})
+        self.clock, self.users = Clock(), Users()
+        handshakes = Handshakes(self.clock)
+        handshakes.churn.is_free = LogIn(self.users, self.clock).is_operator
+        self.factory = EncryptedPort(Factory.forProtocol(Protocol), Identity(certs / "node-1.crt"), handshakes)
+        self.factory.doStart()
+
+    def connect(self, host: str = GREEDY) -> Any:
+        wire: Any = StringTransport()
+        wire.protocol = self.factory.buildProtocol(IPv4Address("TCP", host, 1))
+        wire.protocol.makeConnection(wire)
+        return wire
+
+    def churn(self, who: Who | None = None, stay_s: float = 0) -> None:
+        wires = [self.connect() for _ in range(MANY)]
+        assert all(map(is_in, wires)), "however many come at once"
+        self.clock.advance(stay_s)
+        for wire in wires:
+            leave(wire, who)
+
+
+def is_in(wire: Any) -> bool:
+    return isinstance(wire.protocol, Encrypted) and wire.producerState == "producing"
+
+
+def leave(wire: Any, who: Who | None = None) -> None:
+    wire.protocol.who = who
+    wire.protocol.connectionLost(Failure(ConnectionDone()))
+
+
+@pytest.fixture
+def port(tmp_path: Path) -> Port:
+    return Port(tmp_path)
+
+
+def test_he_is_let_in_slowly_and_nobody_waits_for_him(port: Port) -> None:
+    port.churn()
+    wires = [port.connect() for _ in range(100)]
+    for _ in range(1000):
+        assert not any(map(is_in, wires))
+        port.clock.advance(PAUSE_S)
+        (served,) = filter(is_in, wires)
+        leave(served)
+        wires[wires.index(served)] = port.connect()
+    assert is_in(port.connect(OTHER))
+    neighbour = port.connect()
+    port.clock.advance(PAUSE_S)
+    assert is_in(neighbour)
+    port.clock.pump([PAUSE_S] * int((DEBT_MAX_S - CREDIT_S) / PAUSE_S))
+    assert all(map(is_in, [*wires, port.connect()])), "he is forgiven"
+    assert not port.clock.getDelayedCalls()
+
+
+@pytest.mark.parametrize(
+    ("who", "stay_s", "counts"),
+    [
+        pytest.param(Who("demo", "user", "ann", 1), 0, True, id="a user counts"),
+        pytest.param(GUEST, 0, True, id="so does a token, right or wrong"),
+        pytest.param(None, 0, True, id="and half a handshake"),
+        pytest.param(Who("demo", "user", "operator", 1), 0, True, id="and a certificate that was taken back"),
+        pytest.param(Who("demo", "user", "operator", 9), 0, False, id="the operator does not"),
+        pytest.param(Who("demo", "node", "2", 1), 0, False, id="nor a node"),
+        pytest.param(GUEST, STAY_S, False, id="nor whoever has stayed"),
+    ],
+)
+def test_whose_connections_count(port: Port, who: Who | None, stay_s: float, counts: bool) -> None:
+    port.users.apply(UserChange("", 5, "log-out", "operator"))
+    port.churn(who, stay_s)
+    assert is_in(port.connect()) is not counts
+
+
+def test_only_so_many_wait_and_none_comes_through_a_closed_port(port: Port) -> None:
+    port.churn()
+    first, *others = (port.connect() for _ in range(WAITING_CONNECTIONS_MAX + 1))
+    assert first.disconnected
+    assert not any(wire.disconnected for wire in others)
+    port.factory.doStop()
+    port.clock.pump([PAUSE_S] * len(others))
+    assert all(wire.disconnected for wire in others)
