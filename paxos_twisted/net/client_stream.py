@@ -120,6 +120,10 @@ class ClientStream:
     def follow(self, message: Follow | Unfollow) -> None:
         """Follow a topic, or do so no more."""
         assert self._port.feeds is not None
+        if self._port.has_left():
+            self.is_over = True
+            self.connection.finish()  # it asks another node
+            return
         if not self.may_follow(message.topic):
             self.fail(f"you may not follow {message.topic!r}")
             return

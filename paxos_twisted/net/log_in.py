@@ -34,14 +34,16 @@ class LogIn:
         except Stranger:
             return False
 
-    def number_of(self, who: Who | None, token: str, *, is_in: bool = False) -> int:
-        """The number of the user, see `Users.number_of`. `is_in`: it was let in before, so this is no guess.
+    def number_of(self, who: Who | None, token: str, *, is_in: bool = False, users: Users | None = None) -> int:
+        """The number of the user, see `Users.number_of`. `is_in`: it was let in before, so this is no guess. `users`:
+        in place of those of the node's own state.
 
         Raises:
             Stranger: it is nobody whom the cluster knows.
         """
+        users = users or self._users
         if who is not GUEST:
-            return self._users.number_of(who, int(time.time() * 1000))
+            return users.number_of(who, int(time.time() * 1000))
         if not token:
             raise Stranger("it has neither a certificate of this cluster nor a token")
         name = token.partition(":")[0][:64]
@@ -49,7 +51,7 @@ class LogIn:
             self._since_s = self._clock.seconds()
             self._wrong.clear()
         place = hash(name) % USERS_MAX
-        key = self._users.keys.get(digest_of(token))
+        key = users.keys.get(digest_of(token))
         if not is_in and (key is None or key.is_password) and self._wrong[place] >= GUESSES_MAX:
             raise Stranger(f"there were too many wrong passwords for {visible(name)}; wait a minute")
         if key is None:

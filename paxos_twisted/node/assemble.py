@@ -176,6 +176,7 @@ def assemble(
         feeds=clients.feeds,
         on_applied=None if extras.applied_log is None else AppliedLog(extras.applied_log).on_applied,
     )
+    clients.has_left = lambda: bool(driver.participation.standing.forgotten)
     group = group_of(application)(metrics.labels, application)
     metrics.collector.groups.append(group)
     metrics.collector.before.append(lambda: driver.contain("metrics", group.refresh))

@@ -7,11 +7,13 @@ from typing import Any, Final
 import msgspec
 from twisted.logger import Logger
 
+from paxos_twisted.core.users import Users
 from paxos_twisted.foreign import visible
 from paxos_twisted.identity import GUEST, NODE, OPERATOR, PROMETHEUS, Stranger, Who
-from paxos_twisted.net.clients import ClientPort
+from paxos_twisted.node.assemble import Parts
 from paxos_twisted.node.audit import Audit, Given
 from paxos_twisted.observe.http import LOOK, Refusal
+from paxos_twisted.replica.driver import Driver
 
 RIGHTS: Final = {
     "watch": "backup",  # it tells commands, with their data
@@ -29,6 +31,12 @@ RIGHTS: Final = {
 SHOWS: Final = ("watch", "audit", "archive")
 """Orders that change nothing and are given again and again: they are not written down."""
 
+TELLS_DATA: Final = ("watch", "backup", "archive")
+"""Orders whose answers hold data of the application."""
+
+LAST_WORDS_MS: Final = 60_000
+"""So long a removed node tells archives how its epoch has ended: the new members may not know it."""
+
 UNTOLD: Final = ("key", "issued_ms", "caller_ms")
 """Parts of orders that are not written down: one proves who somebody is, the others tell people nothing."""
 
@@ -42,12 +50,14 @@ class Guard:
     """Looks at every order. The last ones are kept in `audit`, and all that were carried out are in the node's log.
 
     Args:
-        clients: the port that knows who comes; None while the node is not running.
+        parts: the node's parts; None while it is not running.
+        learned: the users of whom it has heard as a learner.
     """
 
-    def __init__(self, clients: Callable[[], ClientPort | None], audit: Audit) -> None:
+    def __init__(self, parts: Callable[[], Parts | None], audit: Audit, learned: Callable[[], Users]) -> None:
         self.audit = audit
-        self._clients = clients
+        self._parts = parts
+        self._learned = learned
 
     def check(self, who: Who | None, token: str, order: str) -> None:
         """Whether somebody may give this order, or LOOK.
@@ -56,21 +66,25 @@ class Guard:
             Stranger: the cluster does not know him.
             Refusal: he may not, or this node cannot tell yet.
         """
-        clients, right = self._clients(), "observe" if order == LOOK else RIGHTS[order]
+        parts, right = self._parts(), "observe" if order == LOOK else RIGHTS[order]
         is_scrape = order == LOOK and who is not None and who.name == PROMETHEUS
-        if clients is None:  # no order is carried out now, and pages tell only that the node starts
+        if parts is None:  # no order is carried out now, and pages tell only that the node starts
             if who is None or who.kind == NODE or who.name == OPERATOR or is_scrape:
                 return
             raise Refusal("the node reads its log, and knows no users yet", 503)
-        if is_scrape and not clients.users.called(PROMETHEUS):
+        clients, standing = parts.clients, parts.driver.participation.standing
+        users = clients.users if standing.founders or clients.users.are_there else self._learned()
+        if is_scrape and not users.called(PROMETHEUS):
             return
         try:
-            number = clients.log_in.number_of(who, token)
+            number = clients.log_in.number_of(who, token, users=users)
         except Stranger as error:
             clients.connections.count("http", "certificate", str(error))
             raise
-        if not clients.users.may(number, (right,)):
+        if not users.may(number, (right,)):
             raise Refusal(f"you may not do this: it needs the right {right!r}", 403)
+        if standing.forgotten and who is not None and order in TELLS_DATA and not _is_heir(parts.driver, who, order):
+            raise Refusal(f"node {parts.driver.node} is no member any more, so it gives no data; ask a member")
 
     def note(self, who: Who | None, token: str, address: str, order: str, about: dict[str, Any], outcome: str) -> None:
         """Write an order down."""
@@ -86,3 +100,10 @@ class Guard:
         self.audit.add(given)
         fields = msgspec.structs.asdict(given) | {"order": words if given.may_be_done else short}
         log.info("{user} at {address} has ordered {order}: {outcome}", is_record=given.may_be_done, **fields)
+
+
+def _is_heir(driver: Driver, who: Who, order: str) -> bool:
+    """Whether a node that has left gives its data. It does not hear who is logged out, so a right is not enough."""
+    if who.kind == NODE and who.name in [str(seat.node) for seat in driver.participation.standing.seats]:
+        return True
+    return order == "archive" and driver.tail.has_ended_since(time.monotonic_ns() // 1_000_000 - LAST_WORDS_MS)

@@ -15,6 +15,7 @@ from paxos_twisted.config.config import Shared
 from paxos_twisted.core.command import Seal, Seat
 from paxos_twisted.core.registry import ENGINES
 from paxos_twisted.core.replicated import Assembly, ReplicatedState, SnapshotError, replay
+from paxos_twisted.core.users import Users
 from paxos_twisted.formats import problem_of
 from paxos_twisted.observe.node_api import LearnerStatus, NodeApi, NodeError, NodeStatus
 from paxos_twisted.replica.tail import Place
@@ -42,6 +43,8 @@ class Learner:
     def __init__(self, shared: Shared, apis_at: Callable[[Sequence[Seat]], dict[NodeId, NodeApi]]) -> None:
         self.status = LearnerStatus()
         """For other threads."""
+        self.users = Users()
+        """As it has heard of them last; for other threads, too."""
         self.is_stopped = False
         """Set by another thread."""
         self.rescue = ""
@@ -95,6 +98,7 @@ class Learner:
         assembly.check(backup.digest)
         state.take_over(assembly)
         state.begin(head.epoch)
+        self.users = state.users
         self._state, self._place, self.status = state, (head.log, head.slot), LearnerStatus(head.slot)
         log.info("this node has the state after slot {slot}, and follows without a vote", slot=head.slot)
 

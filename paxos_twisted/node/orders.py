@@ -17,7 +17,7 @@ from paxos_twisted.address import parse_address
 from paxos_twisted.config.config import Config
 from paxos_twisted.core.command import Seat, UserChange
 from paxos_twisted.core.replicated import Picture
-from paxos_twisted.core.users import Outcome
+from paxos_twisted.core.users import Outcome, Users
 from paxos_twisted.formats import NEWEST, USERS
 from paxos_twisted.identity import USERS as USER_NAMES
 from paxos_twisted.limits import (
@@ -68,6 +68,7 @@ class Orders:
 
     Args:
         parts: the node's parts, or None while it is not running.
+        learned: see `Guard`.
     """
 
     def __init__(
@@ -78,6 +79,7 @@ class Orders:
         parts: Callable[[], Parts | None],
         happenings: Happenings,
         audit: Audit,
+        learned: Callable[[], Users] = Users,
     ) -> None:
         self._config = config
         self._clock = clock
@@ -85,7 +87,7 @@ class Orders:
         self._parts = parts
         self._happenings = happenings
         self._watch: Watch | None = None
-        self.guard = Guard(lambda: None if (parts := self._parts()) is None else parts.clients, audit)
+        self.guard = Guard(parts, audit, learned)
 
     def actions(self) -> dict[str, Action]:
         """By the name in the path."""

@@ -544,9 +544,8 @@ class NodeService(MultiService):
         clock = cast(IReactorTime, self.reactor)
         where = self.config.node(self.node).http
         if where is not None:
-            orders = Orders(
-                self.config, self.reactor, self.inputs, lambda: self.parts, self.events.happenings, self.audit
-            )
+            events, learned = self.events.happenings, lambda: self.epochs._learner.users
+            orders = Orders(self.config, self.reactor, self.inputs, lambda: self.parts, events, self.audit, learned)
             site: Any = make_site(
                 clock,
                 registry=self.registry,

@@ -111,6 +111,10 @@ class Tail:
             del ended[0]
         return tuple(ended)
 
+    def has_ended_since(self, time_ms: int) -> bool:
+        """Whether an epoch has ended here since then."""
+        return any(one.runs[-1][0] >= time_ms for one in self.ended if one.runs)
+
     def behind(self, log: str, slot: Slot) -> Behind | None:
         """What was applied behind a slot of a log, or its beginning; None: it is not here, or not all of it."""
         for index, one in enumerate(self.ended, 1):

@@ -9,11 +9,13 @@ from pathlib import Path
 import pytest
 from cluster_tools import succeed
 
+from paxos_twisted.core.users import digest_of
+from paxos_twisted.identity import Identity, with_token
 from paxos_twisted.lab.local import upkeep
 from paxos_twisted.lab.local.cluster import LocalCluster
 from paxos_twisted.lab.local.ports import free_ports
 from paxos_twisted.lab.world import ClusterError
-from paxos_twisted.observe.node_api import NodeStatus
+from paxos_twisted.observe.node_api import NodeApi, NodeRefused, NodeStatus
 from paxos_twisted.types import NodeId
 
 pytestmark = pytest.mark.integration
@@ -44,6 +46,21 @@ def test_a_new_node_learns_first_and_a_removed_one_sends_clients_on(tmp_path: Pa
         assert [row[2] for row in rows] == ["vote", "vote", "learner"]
         before = since_ms()
 
+        def ann_at(node: NodeId) -> NodeApi:
+            return NodeApi(node, cluster.config.node(node).http, 30, with_token(cluster.config.certs, "ann:1"))
+
+        def change(kind: str, **more: object) -> None:
+            cluster.apis[cluster.leader()].order("users", {"kind": kind, "name": "ann", **more})
+            cluster.until(has_learned, 60, "node 3 does not learn")
+
+        change("set", rights=["all"])
+        change("token", key=digest_of("ann:1"), ends_ms=1 << 50)
+        assert ann_at(THREE).order("audit", {}), "a learner knows the users"
+        change("log-out")
+        with pytest.raises(NodeRefused, match="no password or token of ann"):
+            ann_at(THREE).order("audit", {})
+        change("token", key=digest_of("ann:1"), ends_ms=1 << 50)
+
         upkeep.join(cluster)
         cluster.restart(ONE)
         cluster.wait_ready()
@@ -54,6 +71,21 @@ def test_a_new_node_learns_first_and_a_removed_one_sends_clients_on(tmp_path: Pa
         only_old = ["--nodes", cluster.config.node(ONE).address, "--cluster", "local"]
         identity = ["--identity", cluster.config.certs / "operator.crt"]
         assert succeed("bankclient", *only_old, *identity, "balance", 17) == "account 17: balance 200\n"
+
+        def has_left() -> bool:
+            status = cluster.statuses()[ONE]
+            return isinstance(status, NodeStatus) and status.epoch == 2
+
+        def node_at(node: NodeId) -> NodeApi:
+            return NodeApi(ONE, cluster.config.node(ONE).http, 30, Identity(cluster.config.certs / f"node-{node}.crt"))
+
+        cluster.until(has_left, 60, "node 1 does not leave")
+        for api in ann_at(ONE), cluster.apis[ONE], node_at(NodeId(2)):
+            for order, about in ("backup", {"stale": True}), ("watch", {}):
+                with pytest.raises(NodeRefused, match="node 1 is no member any more"):
+                    api.order(order, about)
+        with node_at(THREE).long_order("backup", {"stale": True}) as answer:
+            assert answer.read(), "those who come after it may need its state"
 
 
 def test_a_node_with_an_old_copy_of_its_data_is_let_in_as_it_says(tmp_path: Path) -> None:

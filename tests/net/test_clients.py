@@ -713,6 +713,16 @@ def test_a_turn_takes_in_only_so_many_wishes_to_follow() -> None:
     assert max(after - before for before, after in pairwise(wishes)) <= LIMITS.price_open
 
 
+def test_a_node_that_has_left_tells_no_events() -> None:
+    shell = Shell(application=Chat())
+    shell.clients.has_left = lambda: True
+    client = shell.accept_client()
+    client.say(encode(Follow("hall", 0)))
+    shell.end_turn()
+    assert not replies(client)
+    assert client.is_half_closed
+
+
 def test_a_frame_that_asks_for_much_is_taken_in_parts_and_in_order() -> None:
     shell = Shell(application=DearBank())
     client = shell.accept_client()
