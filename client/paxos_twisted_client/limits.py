@@ -11,7 +11,7 @@ keeps as many connections; the oldest one that nothing is expected from is close
 SPARES_MAX: Final = 2
 """Encrypted connections to other nodes that a client keeps, so that it need not shake hands when the leader dies."""
 
-SPARE_S: Final = 1.0
+SPARE_S: Final = 0.1
 """It makes them so long after its first answer: a program that asks for one thing is gone by then."""
 
 SPARE_PAUSE_S: Final = (0.1, 30.0)
