@@ -41,6 +41,7 @@ from paxos_twisted.core.users import ALL, session_id
 from paxos_twisted.identity import my_identity
 from paxos_twisted.lab.local.cluster import LocalCluster
 from paxos_twisted.limits import SERIES_MAX
+from paxos_twisted.net.churn import DEBT_MAX_S, PRICE_S
 from paxos_twisted.types import NodeId
 from paxos_twisted.wire.client import Read, Reads
 from paxos_twisted.wire.frames import frame
@@ -168,6 +169,9 @@ def beside(connect: Callable[[str], Client], greed: Greed, turns: int) -> list[s
     measure = partial(round_trips, connect("modest"), MODEST[greed.application], seconds=TURN_S)
     slower: dict[int, list[float]] = {1: [], 32: []}
     rates, longest = [], 0.0
+    is_on.set()
+    while greed.op is None and answers.value < DEBT_MAX_S / PRICE_S:  # so many come at full speed, once
+        time.sleep(TURN_S)
     for _ in range(turns):
         is_on.set()
         before = answers.value

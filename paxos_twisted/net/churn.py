@@ -22,6 +22,9 @@ STAY_S: Final = 60.0
 PRICE_S: Final = 0.05
 """Any other one puts its address so much in debt. Time pays it back: 20 connections a second are free."""
 
+CLEAR_PRICE_S: Final = 0.01
+"""The same of a page in clear text. A browser that shows /live asks for ten in a second."""
+
 CREDIT_S: Final = 10.0
 """An address that owes more is let in slowly: after 200 connections in a row."""
 
@@ -49,11 +52,12 @@ class Churn:
         """Whether a new connection from there has to."""
         return host in self._paid_at and self._paid_at[host] - self.clock.seconds() > CREDIT_S
 
-    def on_lost(self, host: str, who: Who | None, since_s: float) -> None:
+    def on_lost(self, host: str, who: Who | None, is_clear: bool, since_s: float) -> None:
         """A connection has ended that was let in at `since_s`. `who`: whom its certificate has named."""
         now = self.clock.seconds()
         if now - since_s < STAY_S and not self.is_free(who):
-            self._paid_at[host] = min(max(self._paid_at.pop(host, now), now) + PRICE_S, now + DEBT_MAX_S)
+            price_s = CLEAR_PRICE_S if is_clear else PRICE_S
+            self._paid_at[host] = min(max(self._paid_at.pop(host, now), now) + price_s, now + DEBT_MAX_S)
             if len(self._paid_at) > ADDRESSES_MAX:
                 del self._paid_at[next(iter(self._paid_at))]
 

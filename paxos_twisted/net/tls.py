@@ -84,6 +84,7 @@ class Encrypted(Protocol):
     """
 
     transport: Any
+    _is_clear = False
 
     def __init__(
         self,
@@ -97,7 +98,7 @@ class Encrypted(Protocol):
         self.inner = inner
         self.who: Who | None = None
         """The other side, once it has proved that, or GUEST; None for ever, if it speaks clear text."""
-        self.on_lost: Callable[[Who | None], object] = lambda who: None
+        self.on_lost: Callable[[Who | None, bool], object] = lambda who, is_clear: None
         self._papers = papers
         self._node = node
         self._handshakes = handshakes
@@ -204,7 +205,7 @@ class Encrypted(Protocol):
         if self._trouble:
             reason = Failure(TlsError(self._trouble))
         self._is_lost = True
-        self.on_lost(self.who)
+        self.on_lost(self.who, self._is_clear)
         inner = self.inner
         del self.inner  # it knows this object, and garbage collection is rare here
         inner.connectionLost(reason)
@@ -307,8 +308,6 @@ class OpenPort(EncryptedPort):
 
 class _Admitted(Encrypted):
     """A connection that may turn out to be one in clear text. Then this object only hands over what comes."""
-
-    _is_clear = False
 
     def makeConnection(self, transport: Any) -> None:
         directlyProvides(self, providedBy(transport))  # twisted.web asks whether it can be paused
