@@ -90,8 +90,8 @@ class Owner(Interface):
         ...
 
     @property
-    def age_ms(self) -> int | None:
-        """How old answers to reads may be, see `Pool`."""
+    def reads_age_ms(self) -> int:
+        """What `Reads` say of the age of their answers."""
         ...
 
     def on_open(self, connection: "NodeConnection", word: Redirect | NoLeader | None) -> None:
@@ -466,7 +466,7 @@ class NodeConnection(Protocol):
         if commands:
             self._add_frame(Bundle(tuple(commands)) if len(commands) > 1 else commands[0], frames)
         if reads:
-            self._add_frame(Reads(self._owner.age_ms or 0, tuple(reads)), frames)
+            self._add_frame(Reads(self._owner.reads_age_ms, tuple(reads)), frames)
         self.transport.write(b"".join(frames))
 
     def _add_frame(self, message: Lone | Command[Any] | Bundle[Any] | Reads[Any], frames: list[bytes]) -> None:

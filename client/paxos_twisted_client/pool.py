@@ -26,7 +26,7 @@ from paxos_twisted.identity import Identity
 from paxos_twisted.net.reactor import Clock, DelayedCall, Endpoint
 from paxos_twisted.net.transport import TcpEndpoint
 from paxos_twisted.types import ClientId
-from paxos_twisted.wire.client import Events, Members, NoLeader, Redirect, Refused, Unknown
+from paxos_twisted.wire.client import AT_LEADER, Events, Members, NoLeader, Redirect, Refused, Unknown
 from paxos_twisted.wire.handshake import PROTOCOL_VERSION, ClientHello
 from paxos_twisted_client.codec import Codec
 from paxos_twisted_client.connection import CAUSES, NO_LEADER, NS, REDIRECT, TIMEOUTS, NodeConnection
@@ -238,6 +238,14 @@ class Pool:
         self._ask_next()
 
     # From connections.
+
+    @property
+    def reads_age_ms(self) -> int:
+        """Over a spare connection we ask without knowing who leads. Just after a failover a follower would take the
+        reads, and need up to 100 ms for them: it had better send us on."""
+        if self.age_ms is None:
+            return AT_LEADER if self._spares and not self.is_settled else 0
+        return self.age_ms
 
     def settle(self, connection: NodeConnection) -> None:
         """A node answers requests: it leads, and the next trouble is a new one."""

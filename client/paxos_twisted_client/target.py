@@ -39,7 +39,7 @@ class Probe:
     """Dials one node a few times and measures how long its welcome takes. The owner of these connections."""
 
     sessions: Mapping[int, Answered] = {}
-    age_ms = None
+    reads_age_ms = 0
 
     def __init__(self, dial: "Callable[[Probe], NodeConnection]", now_ns: Callable[[], int]) -> None:
         self.shortest_ns: int | None = None

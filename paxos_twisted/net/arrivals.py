@@ -27,6 +27,7 @@ from paxos_twisted.net.line import Frame, Line
 from paxos_twisted.net.shares import DECISION_S, NOBODY, Shares
 from paxos_twisted.types import ClientId
 from paxos_twisted.wire.client import (
+    AT_LEADER,
     Bundle,
     NoLeader,
     Read,
@@ -345,9 +346,15 @@ class Arrivals:
             self._port.on_failure(error, reads)
             stream.fail(f"the application {self._port.application.name!r} has failed at this request")
             return 0
-        asked = self._asked.get(message.age_ms)
+        port = self._port
+        if message.age_ms == AT_LEADER and port.requests.leader != port.local.node:
+            for read in reads:
+                port.turn_away(stream, port.application.op_name(read.op), port.direction(read.client, read.seq))
+            return price
+        age_ms = 0 if message.age_ms == AT_LEADER else message.age_ms
+        asked = self._asked.get(age_ms)
         if asked is None:
-            asked = self._asked[message.age_ms] = AskedReads(self._port, message.age_ms)
+            asked = self._asked[age_ms] = AskedReads(port, age_ms)
         asked.reads += reads
         if len(reads) == 1:
             asked.streams.append(stream)

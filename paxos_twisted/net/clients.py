@@ -260,19 +260,24 @@ class ClientPort:
         connection.send(self.encode(UserWelcome(*about, user) if user else ClientWelcome(*about)))
         if self._members.addresses:
             connection.send(self.encode(self._members))
-        leader = node if is_held else self.requests.leader  # it is told when its first request is taken
         client = ClientId(hello.client)
-        if leader == NO_NODE:
-            text = f"node {node} knows no leader now"
-            connection.send(self.encode(NoLeader(client, 0, RETRY_AFTER_MS, text)))
-        elif leader != node:
-            self.metrics.client_redirects["connect"] += 1
-            connection.send(self.encode(Redirect(client, 0, leader, self.addresses[leader])))
+        if self.requests.leader != node and not is_held:  # else it is told when its first request is taken
+            word = self.direction(client, 0)
+            if type(word) is Redirect:
+                self.metrics.client_redirects["connect"] += 1
+            connection.send(self.encode(word))
         if self.listener is not None:
             self.listener.on_came(client)
         stream = ClientStream(self, connection, hello, user)
         self.streams[stream] = None
         return stream
+
+    def direction(self, client: ClientId, seq: int) -> Redirect | NoLeader:
+        """What this node, which does not lead, tells a client."""
+        leader = self.requests.leader
+        if leader == NO_NODE:
+            return NoLeader(client, seq, RETRY_AFTER_MS, f"node {self.local.node} knows no leader now")
+        return Redirect(client, seq, leader, self.addresses[leader])
 
     def tell_members(self, seats: Sequence[Seat]) -> None:
         """Let all clients know where the cluster is now, also those that come later."""

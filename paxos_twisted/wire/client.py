@@ -149,14 +149,15 @@ class Read(msgspec.Struct, Generic[Op], array_like=True, frozen=True, gc=False, 
 
 
 ANY_AGE: Final = -1
+AT_LEADER: Final = -2
 
 
 class Reads(msgspec.Struct, Generic[Op], array_like=True, tag=15, frozen=True, gc=False, forbid_unknown_fields=True):
     """Reads that take no slot of the log; sent by clients to any node. Each is answered for itself."""
 
-    age_ms: Annotated[int, Meta(ge=ANY_AGE)]
+    age_ms: Annotated[int, Meta(ge=AT_LEADER)]
     """0: the answer has everything that was answered to anybody before. Otherwise it may lack what is younger than
-    this; ANY_AGE: whatever the node has."""
+    this; ANY_AGE: whatever the node has. AT_LEADER: as 0, but a node that does not lead sends the client on."""
     reads: Annotated[tuple[Read[Op], ...], Meta(min_length=1, max_length=BUNDLE_MAX)]
 
 

@@ -10,7 +10,7 @@ from paxos_twisted_client.limits import HOPS_MAX, SPARE_S
 
 from paxos_twisted.apps.bank.state_machine import BankResult
 from paxos_twisted.types import ClientId
-from paxos_twisted.wire.client import Answer, AnswerBundle, Members, NoLeader
+from paxos_twisted.wire.client import AT_LEADER, Answer, AnswerBundle, Members, NoLeader
 
 
 def test_nodes_that_redirect_in_circles_are_asked_with_growing_pauses(stage: Stage) -> None:
@@ -248,8 +248,9 @@ def test_where_connections_are_encrypted_one_is_there_when_the_leader_dies(is_re
         third.welcome(third.redirection(first))
         assert len(second.hears() + third.hears()) == 2, "nothing but greetings"
     request = stage.submit(session, OP)
+    assert stage.pool.reads_age_ms == 0
     first.close()
-    assert second.dialled == 1
+    assert (second.dialled, stage.pool.reads_age_ms) == (1, AT_LEADER)
     if not is_ready:
         second.welcome()
     second.answer(*second.hears_requests())

@@ -32,6 +32,7 @@ from paxos_twisted.net.client_stream import RETRY_AFTER_MS
 from paxos_twisted.net.clients import WORKING_S
 from paxos_twisted.types import NO_NODE, ClientId, NodeId
 from paxos_twisted.wire.client import (
+    AT_LEADER,
     REFUSALS,
     Answer,
     AnswerBundle,
@@ -892,6 +893,17 @@ def test_reads_that_need_no_slot_are_answered_over_their_own_connection() -> Non
     assert replies(client) == [Refused(ClientId(8), 1, "failed", REFUSALS["failed"]), on_wire(answer(1))]
     assert replies(other) == []
     assert shell.metrics.client_requests["balance", "ok"] == shell.metrics.client_requests["balance", "refused"] == 1
+
+
+def test_reads_may_be_for_the_leader_only() -> None:
+    shell = Shell()
+    spare = shell.accept_client()
+    for leader in NO_NODE, TWO, ME:
+        shell.requests.leader = leader
+        spare.say(encode(Reads(AT_LEADER, (Read(SEVEN, 1, BankOp(BALANCE, 3)),))))
+        shell.end_turn()
+    assert [(type(reply), reply.seq) for reply in replies(spare)] == [(NoLeader, 1), (Redirect, 1)]
+    assert [asked.age_ms for asked in shell.requests.reads] == [0]
 
 
 def test_a_read_that_would_write_is_a_protocol_error() -> None:
