@@ -544,7 +544,7 @@ class NodeService(MultiService):
         clock = cast(IReactorTime, self.reactor)
         where = self.config.node(self.node).http
         if where is not None:
-            events, learned = self.events.happenings, lambda: self.epochs._learner.users
+            events, learned = self.events.happenings, lambda: self.epochs.learner.users
             orders = Orders(self.config, self.reactor, self.inputs, lambda: self.parts, events, self.audit, learned)
             site: Any = make_site(
                 clock,
