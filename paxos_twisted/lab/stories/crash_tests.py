@@ -110,6 +110,7 @@ async def crash_test(play: Play, one: Situation) -> None:
     if not one.harm and not one.load.get("loss"):
         play.note([took_one_slot(play.before, await play.quiet(), load.answered - load.reads)])
     await play.prove()
+    await load.rest()
     if not play.is_leaderless:
         least, most = one.changes
         struck = {node for strike in strikes for node in strike.blow.fault.nodes}

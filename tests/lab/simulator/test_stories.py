@@ -10,7 +10,7 @@ import pytest
 from paxos_twisted.apps.bank.state_machine import Bank
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.core.registry import ENGINES
-from paxos_twisted.lab.play import Play, perform
+from paxos_twisted.lab.play import QUIET_S, Play, perform
 from paxos_twisted.lab.report.model import Scenario
 from paxos_twisted.lab.simulator.invariants import Violation
 from paxos_twisted.lab.simulator.world import Simulated
@@ -48,6 +48,7 @@ def test_the_soak(tmp_path: Path, engine: str, application: str) -> None:
 def test_the_crash_tests_of_machines(tmp_path: Path, name: str) -> None:
     scene = told(tmp_path, partial(crash_test, one=SITUATIONS[name]._replace(at=40, hold_s=0.2)))
     assert scene.leader_changes == 1
+    assert scene.seconds < QUIET_S, "virtual ones: it has not waited in vain for quiet"
 
 
 def test_a_node_that_computes_something_else_is_noticed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
