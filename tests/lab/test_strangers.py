@@ -157,7 +157,7 @@ def test_a_user_may_do_what_the_operator_allows(cluster: LocalCluster) -> None:
     ctl("certs", "make", "ann")
     assert "there is no user ann; to let ann in, type: paxosctl users add ann" in ann("deposit", 18, 5)
     ctl("users", "add", "ann")
-    assert ann("deposit", 18, 5) == "account 18: balance 5\n"
+    assert ann("deposit", 18, 5) == "account 18: 5 paid in\n"
     assert "you may not do this: it needs the right 'account 18'" in ann("withdraw", 18, 5)
     ctl("users", "add", "ann", "--may", "account 18")
     assert ann("withdraw", 18, 5) == "account 18: balance 0\n"

@@ -30,6 +30,7 @@ def found_among(monkeypatch: pytest.MonkeyPatch, *statuses: NodeStatus) -> epoch
     monkeypatch.setattr(epochs, "all_statuses", lambda _: {status.node: status for status in statuses})
     monkeypatch.setattr(epochs, "Backup", lambda answer: answer)
     monkeypatch.setattr(epochs, "_rest", lambda *_: [])
+    monkeypatch.setattr(epochs, "Since", MagicMock())
     return epochs.Epochs(node)._search(Standing(founders=((NodeId(3), "disk 3"),)), "disk 3", ("", Slot(5)))
 
 

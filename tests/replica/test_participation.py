@@ -375,7 +375,7 @@ def test_a_copy_says_that_it_is_one_in_the_next_epoch_too() -> None:
     town.stop(*MEMBERS)
     seats = tuple(Seat(node, "", "", directory.identity) for node, directory in town.directories.items())
     town.directories[THREE] = copy = town.directories[THREE].copy()
-    copy.standing = standing_in(1, seats, THREE, copy.standing, copy.place)
+    copy.standing = standing_in(1, seats, THREE, copy.identity, copy.standing, copy.place)
     town.start(THREE)
     assert town.nodes[THREE].part.problem().startswith("the data directory of node 3 is a copy")
 
