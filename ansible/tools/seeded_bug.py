@@ -1,7 +1,7 @@
 """Make a copy of the programs in which one safety rule is switched off, to see whether the crash tests notice.
 
     python tools/seeded_bug.py no-session-table --out /tmp/broken
-    ansible-playbook deploy.yml -e cluster_source=/tmp/broken
+    ansible-playbook deploy.yml -e cluster_source=/tmp/broken      on machines without a cluster: it spoils the data
     ansible-playbook failover_test.yml          must fail, and say what was violated
 
 The rules, and how each is switched off, are those of `paxossim mutants`. The shipped programs have no such switch: the
