@@ -205,7 +205,8 @@ class Encrypted(Protocol):
         if self._trouble:
             reason = Failure(TlsError(self._trouble))
         self._is_lost = True
-        self.on_lost(self.who, self._is_clear)
+        if self._is_begun:  # else it has cost no handshake
+            self.on_lost(self.who, self._is_clear)
         inner = self.inner
         del self.inner  # it knows this object, and garbage collection is rare here
         inner.connectionLost(reason)

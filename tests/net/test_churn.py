@@ -54,6 +54,7 @@ def is_in(wire: Any) -> bool:
 
 
 def leave(wire: Any, who: Who | None = None) -> None:
+    wire.protocol.dataReceived(b"\x16")  # a handshake begins
     wire.protocol.who = who
     wire.protocol.connectionLost(Failure(ConnectionDone()))
 
@@ -61,6 +62,13 @@ def leave(wire: Any, who: Who | None = None) -> None:
 @pytest.fixture
 def port(tmp_path: Path) -> Port:
     return Port(tmp_path)
+
+
+def test_a_port_scanner_keeps_nobody_waiting(port: Port) -> None:
+    for _ in range(MANY):
+        wire = port.connect()
+        assert is_in(wire)
+        wire.protocol.connectionLost(Failure(ConnectionDone()))
 
 
 def test_he_is_let_in_slowly_and_nobody_waits_for_him(port: Port) -> None:
