@@ -104,6 +104,8 @@ class Guard:
 
 def _is_heir(driver: Driver, who: Who, order: str) -> bool:
     """Whether a node that has left gives its data. It does not hear who is logged out, so a right is not enough."""
-    if who.kind == NODE and who.name in [str(seat.node) for seat in driver.participation.standing.seats]:
+    seats = driver.participation.standing.seats
+    has_seen_seal = driver.participation.identity not in [seat.identity for seat in seats]  # else these are old seats
+    if has_seen_seal and who.kind == NODE and who.name in [str(seat.node) for seat in seats]:
         return True
     return order == "archive" and driver.tail.has_ended_since(time.monotonic_ns() // 1_000_000 - LAST_WORDS_MS)

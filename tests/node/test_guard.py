@@ -4,13 +4,14 @@ from unittest.mock import Mock
 
 import pytest
 
+from paxos_twisted.core.command import Seat
 from paxos_twisted.core.standing import Standing
 from paxos_twisted.core.users import Users
 from paxos_twisted.identity import Who
 from paxos_twisted.node.guard import LAST_WORDS_MS, Guard
 from paxos_twisted.observe.http import Refusal
 from paxos_twisted.replica.tail import Tail
-from paxos_twisted.types import NO_SLOT, Slot
+from paxos_twisted.types import NO_SLOT, NodeId, Slot
 
 
 def test_it_tells_archives_how_its_epoch_has_ended_and_then_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -25,3 +26,16 @@ def test_it_tells_archives_how_its_epoch_has_ended_and_then_nothing(monkeypatch:
     monkeypatch.setattr("time.monotonic_ns", lambda: 2 * LAST_WORDS_MS * 1_000_000)
     with pytest.raises(Refusal, match="is no member any more"):
         guard.check(ann, "", "archive")
+
+
+def test_one_that_has_missed_its_removal_gives_the_old_members_nothing() -> None:
+    parts, other = Mock(), Who("demo", "node", "2")
+    seats = tuple(Seat(NodeId(node), "", "", f"disk {node}") for node in (1, 2, 3))
+    participation = parts.driver.participation
+    participation.standing = Standing(forgotten="the members are others", seats=seats)
+    guard = Guard(lambda: parts, Mock(), Users)
+    participation.identity = "disk 4"  # it has seen the seal that names these
+    guard.check(other, "", "backup")
+    participation.identity = "disk 1"
+    with pytest.raises(Refusal, match="is no member any more"):
+        guard.check(other, "", "backup")
