@@ -4,18 +4,20 @@ import json
 import shutil
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 from cluster_tools import succeed
 
+from paxos_twisted.config.config import load
 from paxos_twisted.core.users import digest_of
 from paxos_twisted.identity import Identity, with_token
 from paxos_twisted.lab.local import upkeep
 from paxos_twisted.lab.local.cluster import LocalCluster
 from paxos_twisted.lab.local.ports import free_ports
 from paxos_twisted.lab.world import ClusterError
-from paxos_twisted.observe.node_api import NodeApi, NodeRefused, NodeStatus
+from paxos_twisted.observe.node_api import NodeApi, NodeError, NodeRefused, NodeStatus, all_statuses, apis_of
 from paxos_twisted.types import NodeId
 
 pytestmark = pytest.mark.integration
@@ -50,7 +52,13 @@ def test_a_new_node_learns_first_and_a_removed_one_sends_clients_on(tmp_path: Pa
             return NodeApi(node, cluster.config.node(node).http, 30, with_token(cluster.config.certs, "ann:1"))
 
         def change(kind: str, **more: object) -> None:
-            cluster.apis[cluster.leader()].order("users", {"kind": kind, "name": "ann", **more})
+            def is_taken() -> bool:
+                for api in cluster.apis.values():
+                    with suppress(NodeError):  # it does not lead, or not any more
+                        return api.order("users", {"kind": kind, "name": "ann", **more}) is not None
+                return False
+
+            cluster.until(is_taken, 60, "nobody takes the order")
             cluster.until(has_learned, 60, "node 3 does not learn")
 
         change("set", rights=["all"])
@@ -147,13 +155,20 @@ def test_a_node_moves_to_another_address(tmp_path: Path) -> None:
         for address, port in zip((node.address, node.http), free_ports(2), strict=True):
             text = text.replace(str(address), f"127.0.0.1:{port}")
         moved.write_text(text)
+
+        def status() -> NodeStatus | None:
+            told = all_statuses(apis_of(load(moved)))[THREE]
+            return told if isinstance(told, NodeStatus) else None
+
         cluster.start()
         cluster.wait_ready()
         cluster.stop(THREE)
         program = [sys.executable, "-m", "paxos_twisted.node", "--config", str(moved), "--node-id", "3"]
         with subprocess.Popen(program) as process:
             try:
+                cluster.until(lambda: status() is not None, 60, "node 3 does not answer at its new address")
                 upkeep.paxosctl(moved, "members", "set", "--wait=100s")
+                cluster.until(lambda: bool((now := status()) and now.ready), 60, "node 3 does not take part")
                 cluster.kill(ONE)
                 assert succeed("bankclient", "--config", moved, "deposit", 17, 100) == "account 17: balance 100\n"
             finally:
