@@ -67,7 +67,7 @@ test: lint ## lint, types, unit, integration and simulation tests (14 minutes)
 test-lab: $(VENV)/.lab ## check the playbooks, and run them on virtual machines if root and packages are there (20 minutes)
 	@$(BIN)/pytest --durations 10 tests/playbooks
 
-test-pages: $(VENV)/.lab ## type what the pages say about machines, on virtual ones (20 minutes)
+test-pages: $(VENV)/.lab ## type what the pages say about machines, on virtual ones (13 minutes)
 	@$(BIN)/pytest tests/playbooks/pages_on_machines.py
 
 unit: $(READY) ## only the tests that open no port and start no process

@@ -79,7 +79,7 @@
       register: destroy_commands
       changed_when: destroy_commands.stdout | length > 0
 
-    - name: Make no more backups, and follow the members no more
+    - name: Stop the backups, and the service that updates the targets
       ansible.builtin.systemd_service:
         name: "{{ item }}"
         enabled: false

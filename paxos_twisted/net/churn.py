@@ -1,10 +1,10 @@
 """Whoever connects and leaves all the time is let in slowly: a handshake costs as much as a hundred commands.
 
-It is paid before anybody has proved a name. So it counts for the address, and only once the connection has ended early.
+The node pays for it before it knows who has come. So it counts for the address, once the connection has ended early.
 Those who stay cost their address nothing, however many come at once. Nor do nodes and the operator.
 
-Of those who wait, the last one goes first. Whoever shares his address with the greedy one need not wait for his hundred
-connections then, and no handshake is wasted on somebody who has given up.
+The newest waiting connection goes first. So a neighbour at the same address does not wait behind a hundred others. But
+a steady flood from his address can keep him out, see docs/security.md.
 """
 
 from collections.abc import Callable

@@ -192,7 +192,7 @@ class ClientPort:
         can who does not know this number."""
         self.is_draining = False
         """The node stops, or its log has ended: requests are no longer taken."""
-        self.has_left: Callable[[], bool] = bool
+        self.has_left: Callable[[], bool] = lambda: False
         """The node is no member any more: it does not hear whose rights have ended."""
         frame_type = request_type(application.op_type, application.series_type)
         frame_type |= Bundle[application.op_type]  # type: ignore[name-defined]

@@ -23,7 +23,7 @@
     state: reloaded
   when: not ansible_check_mode
 
-- name: Restart what keeps the targets
+- name: Restart paxos-targets
   ansible.builtin.systemd_service:
     name: paxos-targets.service
     state: restarted

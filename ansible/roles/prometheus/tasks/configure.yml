@@ -56,7 +56,7 @@
         group: root
         mode: "0644"
       when: inventory_hostname in groups['clients']
-      notify: Restart what keeps the targets
+      notify: Restart paxos-targets
 
     - name: Write its certificate
       ansible.builtin.import_tasks: certificate.yml

@@ -10,7 +10,7 @@
   loop: [prometheus, prometheus-alertmanager]
   when: prometheus_folder.stat.exists
 
-- name: Start what keeps the targets, and at every boot
+- name: Start paxos-targets, and at every boot
   ansible.builtin.systemd_service:
     name: paxos-targets.service
     enabled: true
