@@ -6,7 +6,6 @@ and asks only those that stand in its configuration.
 
 import time
 from collections.abc import Mapping
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -66,9 +65,16 @@ def targets(settings: Settings, /, file: Path, **given: Any) -> None:
 
 
 def _read(file: Path) -> Pages:
-    with suppress(OSError, yaml.YAMLError, LookupError, TypeError, ValueError):
-        return {int(one["labels"]["node"]): str(one["targets"][0]) for one in yaml.safe_load(file.read_bytes())}
-    return {}
+    """The targets in a file that may be missing or empty. If it holds something else, the program ends."""
+    try:
+        entries = yaml.safe_load(file.read_bytes()) or []
+        return {int(one["labels"]["node"]): str(one["targets"][0]) for one in entries}
+    except FileNotFoundError:
+        return {}
+    except OSError as error:
+        fail(f"{file}: {error.strerror}")
+    except (yaml.YAMLError, LookupError, TypeError, ValueError):
+        fail(f"{file} is no file of targets. Nothing was changed")
 
 
 def _ask(settings: Settings, config: Config, written: Pages) -> Pages:

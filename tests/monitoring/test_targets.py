@@ -49,3 +49,18 @@ def test_the_targets_follow_the_members(tmp_path: Path) -> None:
                     cluster.until(lambda: scrapes("3"), 60, "nodes that have left are scraped")
                 finally:
                     follower.kill()
+
+
+@pytest.mark.parametrize("text", [None, "my notes\n", "- a list\n", "{ no YAML\n"])
+def test_another_file_is_not_overwritten(tmp_path: Path, text: str | None) -> None:
+    """None: the cluster's own configuration."""
+    with LocalCluster.create(tmp_path) as cluster:
+        file, text = tmp_path / "other.yml", text or cluster.config_path.read_text()
+        file.write_text(text)
+        command = [Path(sys.executable).with_name("paxosctl"), "-c", cluster.config_path, "targets", file]
+        with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as program:
+            assert program.stderr is not None
+            said = program.stderr.readline()
+            program.kill()
+    assert "is no file of targets. Nothing was changed" in said
+    assert file.read_text() == text
