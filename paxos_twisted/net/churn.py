@@ -3,18 +3,23 @@
 The node pays for it before it knows who has come. So it counts for the address, once the connection has ended early.
 Those who stay cost their address nothing, however many come at once. Nor do nodes and the operator.
 
-The newest waiting connection goes first. So a neighbour at the same address does not wait behind a hundred others. But
-a steady flood from his address can keep him out, see docs/security.md.
+The newest waiting connection goes first. So a neighbour at the same address does not wait behind a hundred others. A
+steady flood can keep him out, but not these, who are known by their first bytes:
+
+    nodes and the operator    show a ticket (`Papers.ticket`), and go in at once
+    health checks             need no handshake: they wait for a moment, and are never turned away
 """
 
+import re
 from collections.abc import Callable
 from typing import Any, Final
 
-from twisted.internet.protocol import Protocol
+from twisted.internet.protocol import Protocol, connectionDone
+from twisted.python.failure import Failure
 
-from paxos_twisted.identity import Who
+from paxos_twisted.identity import Identity, Who
 from paxos_twisted.limits import WAITING_CONNECTIONS_MAX
-from paxos_twisted.net.reactor import Clock
+from paxos_twisted.net.reactor import Clock, DelayedCall
 
 STAY_S: Final = 60.0
 """A connection that has lasted so long was worth its handshake."""
@@ -37,6 +42,14 @@ PAUSE_S: Final = 0.025
 ADDRESSES_MAX: Final = 4096
 """So many debts are remembered. One more takes the place of the oldest."""
 
+TICKETS_MAX: Final = 16_384
+"""So many used tickets are remembered: whoever has overheard one cannot use it again."""
+
+CHECK: Final = re.compile(rb"(GET|HEAD) /(livez|readyz)[ ?]")
+
+CHECK_WAIT_S: Final = 0.25
+"""Of a health check from such an address: a hundred that ask without a pause get 400 answers a second."""
+
 
 class Churn:
     """Knows the addresses whose connections end early, on all ports of a node."""
@@ -47,6 +60,7 @@ class Churn:
         self.clock = clock
         self._paid_at: dict[str, float] = {}  # when an address will owe nothing
         self._waiting: dict[str, list[Waiting]] = {}  # by address; one timer runs for each
+        self._used: dict[str, None] = {}  # tickets, the oldest first
 
     def must_wait(self, host: str) -> bool:
         """Whether a new connection from there has to."""
@@ -68,18 +82,31 @@ class Churn:
             self.clock.callLater(PAUSE_S, self._let_in, host)
         self._waiting[host].append(waiting)
         if sum(map(len, self._waiting.values())) > WAITING_CONNECTIONS_MAX:
-            max(self._waiting.values(), key=len).pop(0).transport.abortConnection()
+            max(self._waiting.values(), key=len)[0].give_way()
+
+    def remove(self, host: str, waiting: "Waiting") -> None:
+        """It waits no more."""
+        self._waiting[host].remove(waiting)
+
+    def use(self, ticket: str) -> bool:
+        """Whether this is the first time that it is shown."""
+        if ticket in self._used:
+            return False
+        self._used[ticket] = None
+        if len(self._used) > TICKETS_MAX:
+            del self._used[next(iter(self._used))]
+        return True
 
     def _let_in(self, host: str) -> None:
         if self._waiting[host]:
             self.clock.callLater(PAUSE_S, self._let_in, host)
-            self._waiting[host].pop().go_in()
+            self._waiting[host][-1].go_in()
         else:
             del self._waiting[host]
 
 
 class Waiting(Protocol):
-    """A connection that is not read yet. It takes none of the places that its port has for others.
+    """A connection of which only the first bytes are read. It takes none of the places that its port has for others.
 
     Args:
         build: makes the protocol that takes it over; None: the port is closed.
@@ -87,17 +114,40 @@ class Waiting(Protocol):
 
     transport: Any
 
-    def __init__(self, churn: Churn, host: str, build: Callable[[], Protocol | None]) -> None:
+    def __init__(self, churn: Churn, host: str, identity: Identity, build: Callable[[], Protocol | None]) -> None:
         self._churn = churn
         self._host = host
+        self._identity = identity
         self._build = build
+        self._first = b""
+        self._check: DelayedCall | None = None  # when a health check goes in
+        self._is_waiting = True
 
     def connectionMade(self) -> None:
-        self.transport.pauseProducing()
         self._churn.add(self._host, self)
+
+    def dataReceived(self, data: bytes) -> None:
+        self._first = data
+        self.transport.pauseProducing()
+        if (ticket := self._identity.papers.ticket_in(data)) and self._churn.use(ticket):
+            self.go_in()
+        elif CHECK.match(data):
+            self._check = self._churn.clock.callLater(CHECK_WAIT_S, self.go_in)
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        self._leave()
+
+    def give_way(self) -> None:
+        """Too many wait."""
+        if self._check is not None:
+            self.go_in()
+        else:
+            self._leave()
+            self.transport.abortConnection()
 
     def go_in(self) -> None:
         """It is its turn."""
+        self._leave()
         protocol = self._build()
         if protocol is None:
             self.transport.abortConnection()
@@ -105,3 +155,12 @@ class Waiting(Protocol):
         self.transport.protocol = protocol
         self.transport.resumeProducing()
         protocol.makeConnection(self.transport)  # type: ignore[no-untyped-call]
+        if self._first:
+            protocol.dataReceived(self._first)
+
+    def _leave(self) -> None:
+        if self._is_waiting:
+            self._is_waiting = False
+            self._churn.remove(self._host, self)
+        if self._check is not None and self._check.active():
+            self._check.cancel()

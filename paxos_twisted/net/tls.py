@@ -20,6 +20,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
+from twisted.internet.error import ConnectionAborted
 from twisted.internet.interfaces import IAddress
 from twisted.internet.protocol import ClientFactory, Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
@@ -103,7 +104,8 @@ class Encrypted(Protocol):
         self._node = node
         self._handshakes = handshakes
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._tls = tls.wrap_bio(self._incoming, self._outgoing, server_side=handshakes is not None)
+        is_dialled = handshakes is not None
+        self._tls = tls.wrap_bio(self._incoming, self._outgoing, is_dialled, None if is_dialled else papers.ticket())
         self._held: list[bytes] | None = []  # written before the proof; None: it has been given
         self._is_begun = False  # something has come
         self._is_closing = False
@@ -205,7 +207,7 @@ class Encrypted(Protocol):
         if self._trouble:
             reason = Failure(TlsError(self._trouble))
         self._is_lost = True
-        if self._is_begun:  # else it has cost no handshake
+        if self._is_begun or reason.check(ConnectionAborted):  # else it has cost no handshake, and held no place
             self.on_lost(self.who, self._is_clear)
         inner = self.inner
         del self.inner  # it knows this object, and garbage collection is rare here
@@ -271,7 +273,7 @@ class EncryptedPort(Factory[Protocol]):
         """Accept a connection: now, or when it is its turn."""
         churn, host = self.handshakes.churn, getattr(addr, "host", "")
         let_in = partial(self._let_in, addr, host)
-        return Waiting(churn, host, let_in) if churn.must_wait(host) else let_in()
+        return Waiting(churn, host, self.identity, let_in) if churn.must_wait(host) else let_in()
 
     def _let_in(self, addr: IAddress | None, host: str) -> Protocol | None:
         inner = None if self._is_closed else self.factory.buildProtocol(addr)

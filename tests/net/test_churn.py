@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 from twisted.internet.address import IPv4Address
-from twisted.internet.error import ConnectionDone
+from twisted.internet.error import ConnectionAborted, ConnectionDone
 from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
@@ -16,9 +16,9 @@ from paxos_twisted.core.command import UserChange
 from paxos_twisted.core.users import Users
 from paxos_twisted.identity import GUEST, Identity, Who
 from paxos_twisted.limits import WAITING_CONNECTIONS_MAX
-from paxos_twisted.net.churn import CREDIT_S, DEBT_MAX_S, PAUSE_S, PRICE_S, STAY_S
+from paxos_twisted.net.churn import CHECK_WAIT_S, CREDIT_S, DEBT_MAX_S, PAUSE_S, PRICE_S, STAY_S
 from paxos_twisted.net.log_in import LogIn
-from paxos_twisted.net.tls import Encrypted, EncryptedPort, Handshakes
+from paxos_twisted.net.tls import Encrypted, EncryptedDial, Handshakes, OpenPort
 
 GREEDY, OTHER = "192.0.2.1", "192.0.2.2"
 MANY = 2 * int(CREDIT_S / PRICE_S)
@@ -28,11 +28,11 @@ class Port:
     """Of a node that knows no user but the operator."""
 
     def __init__(self, certs: Path) -> None:
-        issue(certs, "demo", {1: []})
+        issue(certs, "demo", {1: [], 2: []}, ["operator", "ann"])
         self.clock, self.users = Clock(), Users()
         handshakes = Handshakes(self.clock)
         handshakes.churn.is_free = LogIn(self.users, self.clock).is_operator
-        self.factory = EncryptedPort(Factory.forProtocol(Protocol), Identity(certs / "node-1.crt"), handshakes)
+        self.factory = OpenPort(Factory.forProtocol(Protocol), Identity(certs / "node-1.crt"), handshakes)
         self.factory.doStart()
 
     def connect(self, host: str = GREEDY) -> Any:
@@ -47,6 +47,19 @@ class Port:
         self.clock.advance(stay_s)
         for wire in wires:
             leave(wire, who)
+        self.clock.advance(0)
+
+    def flood(self) -> None:
+        """As many as can wait say something, and do not care what becomes of it."""
+        for _ in range(WAITING_CONNECTIONS_MAX):
+            self.connect().protocol.dataReceived(b"\x16")
+
+
+def hello_of(certificate: Path) -> bytes:
+    wire = StringTransport()
+    dial: Any = EncryptedDial(Factory.forProtocol(Protocol), Identity(certificate))
+    dial.buildProtocol(None).makeConnection(wire)
+    return wire.value()
 
 
 def is_in(wire: Any) -> bool:
@@ -69,6 +82,12 @@ def test_a_port_scanner_keeps_nobody_waiting(port: Port) -> None:
         wire = port.connect()
         assert is_in(wire)
         wire.protocol.connectionLost(Failure(ConnectionDone()))
+
+
+def test_silent_connections_count_if_the_node_had_to_close_them(port: Port) -> None:
+    for wire in [port.connect() for _ in range(MANY)]:
+        wire.protocol.connectionLost(Failure(ConnectionAborted()))
+    assert not is_in(port.connect()), "or they would push out those who shake hands"
 
 
 def test_he_is_let_in_slowly_and_nobody_waits_for_him(port: Port) -> None:
@@ -115,3 +134,50 @@ def test_only_so_many_wait_and_none_comes_through_a_closed_port(port: Port) -> N
     port.factory.doStop()
     port.clock.pump([PAUSE_S] * len(others))
     assert all(wire.disconnected for wire in others)
+
+
+@pytest.mark.parametrize(
+    ("name", "goes_in"), [("node-2", True), ("operator", True), ("ann", False), ("other/operator", False)]
+)
+def test_who_is_answered_at_once_in_a_flood_from_his_own_address(
+    port: Port, tmp_path: Path, name: str, goes_in: bool
+) -> None:
+    issue(tmp_path / "other", "demo", {})
+    port.churn()
+    port.flood()
+    hello = hello_of(tmp_path / f"{name}.crt")
+    wire, overheard = port.connect(), port.connect()
+    wire.protocol.dataReceived(hello)
+    assert bool(wire.value()) is is_in(wire) is goes_in
+    overheard.protocol.dataReceived(hello)
+    assert not is_in(overheard)
+
+
+def test_a_ticket_is_good_after_one_side_has_got_a_new_certificate(port: Port, tmp_path: Path) -> None:
+    port.churn()
+    issue(tmp_path, "demo", {}, anew=True)
+    wire = port.connect()
+    wire.protocol.dataReceived(hello_of(tmp_path / "operator.crt"))
+    assert is_in(wire)
+
+
+def test_a_health_check_waits_for_a_moment_and_is_never_turned_away(port: Port) -> None:
+    port.churn()
+    pushed = port.connect()
+    pushed.protocol.dataReceived(b"GET /livez HTTP/1.1")
+    port.flood()
+    assert is_in(pushed)
+    check = port.connect()
+    check.protocol.dataReceived(b"HEAD /readyz HTTP/1.1")
+    port.connect()
+    assert not is_in(check)
+    port.clock.advance(CHECK_WAIT_S)
+    assert is_in(check)
+
+
+def test_whoever_leaves_while_he_waits_takes_no_turn(port: Port) -> None:
+    port.churn()
+    stays, leaves = port.connect(), port.connect()
+    leaves.protocol.connectionLost(Failure(ConnectionDone()))
+    port.clock.advance(PAUSE_S)
+    assert is_in(stays)
