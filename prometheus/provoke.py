@@ -33,8 +33,16 @@ from paxos_twisted.observe.node_api import ask_all
 from paxos_twisted.types import NodeId
 from prometheus.alerts import ALERTS
 from prometheus.recording import HEALTH, HEALTHY
-from prometheus.servers import Alertmanager, MissingProgram, NotInTime, Prometheus, alertmanager, prometheus, until
-from prometheus.targets import targets
+from prometheus.servers import (
+    Alertmanager,
+    MissingProgram,
+    NotInTime,
+    Prometheus,
+    alertmanager,
+    prometheus,
+    targets,
+    until,
+)
 from prometheus.thresholds import BACKUP_AGE_S, CERTIFICATE_S, CLOCK_SKEW_S, DISK_FREE_BYTES, LAG_SLOTS, TRIAL_AGE_S
 
 HEALTHY_S: Final = 60.0

@@ -14,6 +14,8 @@ from urllib.error import URLError
 from urllib.parse import urlencode
 from urllib.request import Request, urlopen
 
+from paxos_twisted.config.config import Config
+from paxos_twisted.ctl.targets import pages_of, targets_text
 from paxos_twisted.lab.local.ports import free_ports
 
 HERE: Final = Path(__file__).parent
@@ -205,3 +207,8 @@ def _running(command: list[str], log: Path, ask: Callable[[], object]) -> Iterat
             yield
         finally:
             process.kill()
+
+
+def targets(config: Config) -> str:
+    """The nodes of a configuration, as a file for `file_sd_configs`."""
+    return targets_text(config.shared.cluster, pages_of(config))

@@ -15,7 +15,6 @@ import re
 import shutil
 import signal
 import subprocess
-import sys
 import tomllib
 from collections.abc import Iterator
 from pathlib import Path
@@ -32,7 +31,7 @@ SCRIPTS = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["scrip
 CLIENT_ALONE: Final = ROOT / "docs" / "python.md"
 """Its Python programs need only the client library, as it says."""
 IN_REPOSITORY: Final = ROOT / "prometheus" / "README.md"
-"""Uses tools that are in no wheel."""
+"""Uses files that are in no wheel."""
 
 KINDS: Final = ("console", "sh", "python")
 NOT_RUN: Final = "<!-- not run: "
@@ -47,6 +46,7 @@ UNTIL_CTRL_C: Final = {
     r"paxosnode|paxosctl archive \w": "",
     "paxoscluster page": "ctrl-C stops it",
     "paxosctl status --watch": "leader",
+    "paxosctl targets": "nodes 1, 2, 3",
     "prometheus": "Server is ready",
 }
 """Commands that get a terminal of their own, and what one waits for there before one goes on."""
@@ -151,7 +151,7 @@ def test_what_a_page_says_works_as_typed(page: Path, pythons: Pythons, tmp_path:
     if page == IN_REPOSITORY:
         shutil.copytree(ROOT / "prometheus" / "rules", folder / "prometheus" / "rules")
         shutil.copy(ROOT / "prometheus" / "prometheus.yml", folder / "prometheus")
-    python = sys.executable if page == IN_REPOSITORY else pythons.package
+    python = pythons.package
     for name, place in SCRIPTS.items():
         module, function = place.split(":")
         (programs / name).write_text(f"#!{python}\nfrom {module} import {function}\n{function}()\n")

@@ -11,7 +11,7 @@ import yaml
 
 from paxos_twisted.config.config import load
 from paxos_twisted.storage.errors import StoreNotEmpty
-from prometheus.targets import targets
+from prometheus.servers import targets
 
 DOCKER = Path(__file__).parents[2] / "docker"
 IMAGE = (DOCKER / "Dockerfile").read_text(encoding="utf-8")

@@ -27,8 +27,7 @@ from paxos_twisted.lab.local.cluster import LocalCluster
 from paxos_twisted.observe.logs import BURST
 from paxos_twisted.observe.node_api import NodeApi, NodeRefused
 from paxos_twisted.types import NodeId
-from prometheus.servers import prometheus
-from prometheus.targets import targets
+from prometheus.servers import prometheus, targets
 
 pytestmark = pytest.mark.integration
 

@@ -70,7 +70,7 @@ def of_rules(key: str) -> list[Expression]:
 
 
 TARGET_LABELS = frozenset({"cluster", "node", "instance", "job"})
-"""Of everything that is scraped, see prometheus/targets.py."""
+"""Of everything that is scraped, see paxos_twisted/ctl/targets.py."""
 
 
 def known() -> dict[str, dict[str, tuple[str, ...] | None]]:

@@ -19,7 +19,7 @@ from paxos_twisted.lab.local.client_runs import PROGRAM
 from paxos_twisted.lab.local.cluster import LocalCluster
 from paxos_twisted.lab.local.ports import free_ports
 from prometheus.recording import DEGRADED, HEALTH, HEALTHY, LEADER, NODE_UP
-from prometheus.targets import targets
+from prometheus.servers import targets
 from prometheus.thresholds import JOB
 
 pytestmark = pytest.mark.integration

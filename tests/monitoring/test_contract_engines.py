@@ -15,7 +15,7 @@ from live_prometheus import Prometheus, running
 
 from paxos_twisted.lab.local.cluster import LocalCluster
 from prometheus.recording import HEALTH, HEALTHY
-from prometheus.targets import targets
+from prometheus.servers import targets
 
 pytestmark = pytest.mark.integration
 

@@ -7,15 +7,12 @@ from pathlib import Path
 
 import pytest
 import yaml
-from click.testing import CliRunner
 
 from paxos_twisted.authority import issue
-from paxos_twisted.config.config import load, make_config
 from prometheus.__main__ import FOLDER, generated
 from prometheus.alerts import ALERTS, RUNBOOKS
 from prometheus.recording import RECORDINGS
 from prometheus.rules import SEVERITIES, Alert, Recording, runbook_url
-from prometheus.targets import main
 from prometheus.thresholds import EVALUATION_S, JOB, MACHINES, SCRAPE_TIMEOUT_S
 
 HOME = FOLDER.parent
@@ -103,22 +100,3 @@ def test_recording_rule_keeps_to_the_conventions(rule: Recording) -> None:
     assert re.fullmatch(r"paxos(_[a-z]+)+", metric)
     assert re.fullmatch(r"[a-z0-9]+(_[a-z0-9]+)*", operation)
     assert rule.meaning.endswith(".")
-
-
-def test_targets_of_a_cluster(tmp_path: Path) -> None:
-    path = tmp_path / "cluster.yml"
-    path.write_text(make_config(1, cluster="lab", ports=[(7101, 7201), (7102, 7202), (7103, 7203)]), encoding="utf-8")
-    shown = CliRunner().invoke(main, [str(path)])
-    assert shown.exit_code == 0
-    assert yaml.safe_load(shown.stdout) == [
-        {"targets": [f"127.0.0.1:720{node}"], "labels": {"cluster": "lab", "node": str(node)}} for node in (1, 2, 3)
-    ]
-    assert load(path).shared.cluster == "lab"
-
-
-def test_targets_of_a_file_that_cannot_be_used(tmp_path: Path) -> None:
-    path = tmp_path / "cluster.yml"
-    path.write_text("cluster: lab\n", encoding="utf-8")
-    shown = CliRunner().invoke(main, [str(path)])
-    assert shown.exit_code == 2
-    assert "cluster.yml" in shown.stderr
