@@ -129,11 +129,11 @@ class Papers(NamedTuple):
         nonce = nonce or secrets.token_hex(12)
         return f"{nonce}-{hmac.digest(self.ticket_key, nonce.encode(), 'sha256')[:16].hex()}.ticket"
 
-    def ticket_in(self, hello: bytes) -> str | None:
-        """The true ticket in the first bytes of a connection, if there is one."""
+    def ticket_in(self, hello: bytes) -> str:
+        """The true ticket in the first bytes of a connection; empty: there is none."""
         found = TICKET.search(hello, 0, HELLO_BYTES_MAX)
         ticket = self.ticket(found[1].decode()) if found else None
-        return ticket if found and ticket and hmac.compare_digest(ticket.encode(), found[0]) else None
+        return ticket if found and ticket and hmac.compare_digest(ticket.encode(), found[0]) else ""
 
     def recognise(self, certificate: Certificate) -> Who:
         """Who has shown this certificate, which an authority that we trust has signed.
@@ -262,13 +262,23 @@ class Identity:
             if stamps != self._seen:
                 self._seen = stamps
                 try:
-                    self._papers = read(self._file)
+                    self._papers = _successor(self._papers)
                 except IdentityError as error:
                     self.on_trouble(f"new certificates are not used: {error}")
             if time.monotonic() >= self._warn_at_s and (warning := self._papers.warning):
                 self._warn_at_s = time.monotonic() + DAY_S
                 self.on_trouble(warning)
         return self._papers
+
+
+def _successor(old: Papers) -> Papers:
+    """What stands in the same files now, unless others would refuse it in place of the old one."""
+    new = read(old.file)
+    if str(new.who) != str(old.who):
+        raise IdentityError(f"{new.file} names {visible(str(new.who))}, not {old.who}")
+    if new.ends_s < min(old.ends_s, time.time()):
+        raise IdentityError(new.warning)
+    return new
 
 
 def my_identity(folder: Path, given: str | None = None) -> Identity:
@@ -359,12 +369,14 @@ def read(file: Path) -> Papers:
         return Papers(file, Who(cluster, *GUEST[1:]), math.inf, dials, accepts)
     try:
         for context in dials, accepts:
-            context.load_cert_chain(file, key)
+            context.load_cert_chain(file, key, password=b"")  # else it would ask at the terminal, and wait
         ticket_key = key.read_bytes().partition(TICKET_KEY.encode())[2].strip()
     except ssl.SSLError as error:
         same = "KEY_VALUES_MISMATCH" in str(error)
-        text = f"{key} is not the key of {file}" if same else f"{file} or {key} is damaged: {error.reason}"
+        text = f"{key} is not the key of {file}" if same else f"{file} or {key} is damaged, or has a passphrase"
         raise IdentityError(text) from error
+    except OSError as error:  # it is being replaced
+        raise IdentityError(f"{file} or {key} cannot be read: {error.strerror}") from error
     try:
         certificate = _seen_by_itself(dials, accepts)
     except ssl.SSLError as error:
@@ -401,13 +413,13 @@ def _seen_by_itself(dials: ssl.SSLContext, accepts: ssl.SSLContext) -> Certifica
     return client.getpeercert() or {}
 
 
-def _stamps(file: Path) -> list[tuple[int, int] | None]:
-    """What changes when the files do."""
-    stamps: list[tuple[int, int] | None] = []
+def _stamps(file: Path) -> list[tuple[int, ...] | None]:
+    """What changes when the files do, or who may read them."""
+    stamps: list[tuple[int, ...] | None] = []
     for part in file, file.with_suffix(".key"), file.with_name(f"{AUTHORITY}.crt"):
         try:
             found = part.stat()
-            stamps.append((found.st_mtime_ns, found.st_ino))
+            stamps.append((found.st_ctime_ns, found.st_ino, found.st_mode))
         except OSError:
             stamps.append(None)
     return stamps

@@ -27,8 +27,9 @@ STAY_S: Final = 60.0
 PRICE_S: Final = 0.05
 """Any other one puts its address so much in debt. Time pays it back: 20 connections a second are free."""
 
-CLEAR_PRICE_S: Final = 0.01
-"""The same of a page in clear text. A browser that shows /live asks for ten in a second."""
+CHEAP_PRICE_S: Final = 0.01
+"""The same of one that has only held a place: a port scanner's, or a page in clear text. A browser that shows /live
+asks for ten in a second."""
 
 CREDIT_S: Final = 10.0
 """An address that owes more is let in slowly: after 200 connections in a row."""
@@ -43,7 +44,10 @@ ADDRESSES_MAX: Final = 4096
 """So many debts are remembered. One more takes the place of the oldest."""
 
 TICKETS_MAX: Final = 16_384
-"""So many used tickets are remembered: whoever has overheard one cannot use it again."""
+"""So many used tickets are remembered: whoever has overheard one cannot use it at this node again."""
+
+HELLO: Final = b"\x16"
+"""Every TLS connection begins with it. Our frames begin with 0, HTTP with a letter."""
 
 CHECK: Final = re.compile(rb"(GET|HEAD) /(livez|readyz)[ ?]")
 
@@ -66,11 +70,11 @@ class Churn:
         """Whether a new connection from there has to."""
         return host in self._paid_at and self._paid_at[host] - self.clock.seconds() > CREDIT_S
 
-    def on_lost(self, host: str, who: Who | None, is_clear: bool, since_s: float) -> None:
+    def on_lost(self, host: str, who: Who | None, is_cheap: bool, since_s: float) -> None:
         """A connection has ended that was let in at `since_s`. `who`: whom its certificate has named."""
         now = self.clock.seconds()
         if now - since_s < STAY_S and not self.is_free(who):
-            price_s = CLEAR_PRICE_S if is_clear else PRICE_S
+            price_s = CHEAP_PRICE_S if is_cheap else PRICE_S
             self._paid_at[host] = min(max(self._paid_at.pop(host, now), now) + price_s, now + DEBT_MAX_S)
             if len(self._paid_at) > ADDRESSES_MAX:
                 del self._paid_at[next(iter(self._paid_at))]
@@ -88,9 +92,13 @@ class Churn:
         """It waits no more."""
         self._waiting[host].remove(waiting)
 
+    def is_good(self, ticket: str) -> bool:
+        """Whether there is one, which was not shown here before."""
+        return bool(ticket) and ticket not in self._used
+
     def use(self, ticket: str) -> bool:
-        """Whether this is the first time that it is shown."""
-        if ticket in self._used:
+        """The same, and it is good no more."""
+        if not self.is_good(ticket):
             return False
         self._used[ticket] = None
         if len(self._used) > TICKETS_MAX:
@@ -129,7 +137,7 @@ class Waiting(Protocol):
     def dataReceived(self, data: bytes) -> None:
         self._first = data
         self.transport.pauseProducing()
-        if (ticket := self._identity.papers.ticket_in(data)) and self._churn.use(ticket):
+        if data.startswith(HELLO) and self._churn.is_good(self._identity.papers.ticket_in(data)):
             self.go_in()
         elif CHECK.match(data):
             self._check = self._churn.clock.callLater(CHECK_WAIT_S, self.go_in)

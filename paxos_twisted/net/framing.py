@@ -17,7 +17,7 @@ from paxos_twisted.limits import LINGER_S
 from paxos_twisted.net.connections import Connections
 from paxos_twisted.net.reactor import DelayedCall, Transport
 from paxos_twisted.net.room import LOOK_BYTES, Places
-from paxos_twisted.net.tls import TlsError
+from paxos_twisted.net.tls import Encrypted, TlsError
 from paxos_twisted.net.transport import unsent_bytes
 from paxos_twisted.wire.frames import HEADER_BYTES, FrameError, FrameReader
 from paxos_twisted.wire.lines import line_of
@@ -89,11 +89,21 @@ class FrameConnection(protocol.Protocol):
         return getattr(self.transport, "who", None)
 
     @property
+    def has_ticket(self) -> bool:
+        """See `Encrypted.has_ticket`."""
+        return getattr(self.transport, "has_ticket", False)
+
+    @property
     def held_bytes(self) -> int:
         """What is kept for this connection: an unfinished frame, and what the other side has not read."""
         return self.reader.held_bytes + self.out_bytes + unsent_bytes(self.transport)
 
     # What the role calls
+
+    def let_in(self) -> None:
+        """The other side is no stranger any more."""
+        if isinstance(self.transport, Encrypted):
+            self.transport.is_let_in = True
 
     def send(self, payload: bytes) -> None:
         """Send one frame at the end of this turn. Never raises; ignored when the connection is closing."""

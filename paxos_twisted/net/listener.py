@@ -92,6 +92,7 @@ class _Greeting:
             role = self._listener.clients.welcome(self.connection, hello)
         if role is not None:
             self.connection.role = role
+            self.connection.let_in()
             role.on_frames(frames)
 
     def on_bad_stream(self, text: str) -> None:

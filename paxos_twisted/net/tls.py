@@ -27,18 +27,30 @@ from twisted.python.failure import Failure
 from zope.interface import directlyProvides, providedBy  # type: ignore[import-untyped]
 
 from paxos_twisted.identity import GUEST, Identity, Papers, Stranger, Who, why_not
-from paxos_twisted.net.churn import Churn, Waiting
+from paxos_twisted.net.churn import HELLO, Churn, Waiting
 from paxos_twisted.net.reactor import Clock
 
 RECORD_BYTES: Final = 16_384
 """The most that one record carries."""
 
+HEAD_BYTES: Final = 5
+"""Of a record: its kind, a version, and two bytes of length."""
+
+KINDS: Final = range(20, 24)
+
+EMPTY_BYTES_MAX: Final = 32 * 1024
+"""So much may come in records that bring no data, such as those of the handshake, and a thousandth of what the others
+bring. Whoever sends more only keeps us busy with new keys, or fills our memory behind his goodbye."""
+
+EMPTY_RECORD_BYTES: Final = 1024
+"""What such a record counts for at least."""
+
+STRANGER_RECORD_BYTES: Final = 128
+"""What any other record of a guest counts for, until he is let in: or he could send each byte in one of its own."""
+
 HANDSHAKES_AT_ONCE: Final = 4
 """So many halves of handshakes a node does in one turn: each takes up to 1 ms, before the other side has proved
 anything."""
-
-HELLO: Final = b"\x16"
-"""Every TLS connection begins with it. Our frames begin with 0, HTTP with a letter."""
 
 
 class TlsError(Exception):
@@ -99,15 +111,21 @@ class Encrypted(Protocol):
         self.inner = inner
         self.who: Who | None = None
         """The other side, once it has proved that, or GUEST; None for ever, if it speaks clear text."""
-        self.on_lost: Callable[[Who | None, bool], object] = lambda who, is_clear: None
+        self.has_ticket = False
+        """It is a node or the operator, as far as the first bytes can tell: it does not give way to other newcomers."""
+        self.is_let_in = False
+        """The protocol knows who it is, and has given it a place."""
+        self.on_lost: Callable[[Who | None, bool], object] = lambda who, is_cheap: None
         self._papers = papers
         self._node = node
         self._handshakes = handshakes
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()  # they never shrink: a record at a time
+        self._came = b""  # and waits for its turn, or for the rest of its record
+        self._empty_bytes = self._data_bytes = 0
         is_dialled = handshakes is not None
         self._tls = tls.wrap_bio(self._incoming, self._outgoing, is_dialled, None if is_dialled else papers.ticket())
         self._held: list[bytes] | None = []  # written before the proof; None: it has been given
-        self._is_begun = False  # something has come
+        self._is_begun = False  # something has come from who has dialled us
         self._is_closing = False
         self._is_lost = False
         self._trouble = ""
@@ -125,22 +143,23 @@ class Encrypted(Protocol):
             return
         if self._is_closing or self._trouble:
             return
-        sent = self._tls.write(data)
-        while sent < len(data):  # it takes one record at a time
-            sent += self._tls.write(memoryview(data)[sent:])
-        self.transport.write(self._outgoing.read())
+        records = []
+        for at in range(0, len(data), RECORD_BYTES):
+            self._tls.write(data[at : at + RECORD_BYTES])
+            records.append(self._outgoing.read())
+        self.transport.write(b"".join(records))
 
     def writeSequence(self, iovec: Any) -> None:
         """The same of several pieces."""
         self.write(b"".join(iovec))
 
     def loseWriteConnection(self) -> None:
-        """Say that nothing more will come. The other side may go on."""
+        """Say that nothing more will come. What the other side still sends is thrown away."""
         if self._has_said_goodbye():
             self.transport.loseWriteConnection()
 
     def loseConnection(self) -> None:
-        """The same, and hear nothing any more."""
+        """The same, and close."""
         if self._has_said_goodbye():
             self.transport.loseConnection()
 
@@ -162,60 +181,68 @@ class Encrypted(Protocol):
         self._shake_hands()
 
     def dataReceived(self, data: bytes) -> None:
-        if self._trouble:
+        if self._trouble or self._is_closing:
             return
-        if self._held is not None and not self._is_begun:
+        if not self._is_begun and self._handshakes is not None:
             self._is_begun = True
-            if self._tls.server_side and not data.startswith(HELLO):
+            if not data.startswith(HELLO):
                 self.on_clear_text(data)
                 return
-        self._incoming.write(data)
-        if self._held is None:
-            self._read()
-        elif self._handshakes is not None:
+            self.has_ticket = self._handshakes.churn.use(self._papers.ticket_in(data))
+        self._came += data
+        if self._held is not None and self._handshakes is not None:
             self._handshakes.add(self)
         else:
             self.go_on()
 
     def go_on(self) -> None:
-        """Take the next step of the handshake."""
-        if self._trouble or self._is_lost:
-            return
-        if self._held is not None:
-            self._shake_hands()
-        if self._held is None:
-            self._read()  # what came with the last bytes of the handshake: nothing else would announce it
-
-    def _read(self) -> None:
-        parts = []
-        trouble = ""
-        try:
-            while part := self._tls.read(RECORD_BYTES):
+        """Take what has come: the next step of the handshake, and data."""
+        came, at = self._came, 0
+        parts: list[bytes] = []
+        while at + HEAD_BYTES <= len(came) and not (self._trouble or self._is_lost):
+            size = HEAD_BYTES + min(came[at + 3] << 8 | came[at + 4], RECORD_BYTES + 256)  # it refuses longer ones
+            if at + size > len(came) and came[at] in KINDS:
+                break
+            self._incoming.write(came[at : at + size])
+            at, part = at + size, b""
+            if self._held is not None:
+                self._shake_hands()
+            elif part := self._read():
                 parts.append(part)
-                if not (self._incoming.pending or self._tls.pending()):
-                    break
+                self._data_bytes += len(part)
+                if self.is_let_in or self.who is not GUEST:
+                    continue
+            self._empty_bytes += STRANGER_RECORD_BYTES if part else max(size, EMPTY_RECORD_BYTES)
+            if self._empty_bytes > EMPTY_BYTES_MAX + self._data_bytes // 1000:
+                self._trouble = self._trouble or "it sends many records with little or nothing in them"
+        self._came = came[at:]
+        if parts:
+            self.inner.dataReceived(b"".join(parts))
+        if self._trouble and not self._is_lost:
+            self.transport.loseConnection()
+
+    def _read(self) -> bytes:
+        try:
+            return self._tls.read(RECORD_BYTES)
         except (ssl.SSLWantReadError, ssl.SSLZeroReturnError):
             pass
         except ssl.SSLError as error:
-            trouble = why_not(error)
-        if parts:
-            self.inner.dataReceived(parts[0] if len(parts) == 1 else b"".join(parts))
-        if trouble:
-            self._fail(trouble)
+            self._trouble = why_not(error)
+        return b""
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         if self._trouble:
             reason = Failure(TlsError(self._trouble))
         self._is_lost = True
-        if self._is_begun or reason.check(ConnectionAborted):  # else it has cost no handshake, and held no place
-            self.on_lost(self.who, self._is_clear)
+        self.on_lost(self.who, self._is_clear or not (self._is_begun or reason.check(ConnectionAborted)))
         inner = self.inner
         del self.inner  # it knows this object, and garbage collection is rare here
         inner.connectionLost(reason)
 
     def on_clear_text(self, data: bytes) -> None:
         """The other side has begun without TLS."""
-        self._fail("it speaks clear text, and this node does not (security: tls)")
+        self._trouble = "it speaks clear text, and this node does not (security: tls)"
+        self.transport.loseConnection()
 
     def _shake_hands(self) -> None:
         try:
@@ -230,17 +257,13 @@ class Encrypted(Protocol):
             self.transport.write(self._outgoing.read())
         except ssl.SSLError as error:
             self.transport.write(self._outgoing.read())  # the other side is told, too
-            self._fail(why_not(error))
+            self._trouble = why_not(error)
         except Stranger as error:
-            self._fail(str(error))
+            self._trouble = str(error)
         else:
             held, self._held = self._held, None
             if held:
                 self.write(b"".join(held))
-
-    def _fail(self, trouble: str) -> None:
-        self._trouble = self._trouble or trouble
-        self.transport.loseConnection()
 
 
 class EncryptedPort(Factory[Protocol]):

@@ -286,6 +286,47 @@ def handshakes() -> Door:
     return [hello.read()], take, nothing
 
 
+def records() -> Door:
+    """What a guest says behind the handshake. Each line is a record: one with "?" says goodbye, one with "!" is not
+    encrypted, and comes many times."""
+    with tempfile.TemporaryDirectory() as folder:
+        issue(Path(folder), "demo", {1: []})
+        identity, guest = Identity(node_file(Path(folder), 1)), Identity(Path(folder) / "ca.crt").papers
+    shell = Shell()
+    let_in(shell.clients.users, "all")
+    port = EncryptedPort(shell.listener, identity, Handshakes(cast(Any, Clock())))
+
+    def take(data: bytes) -> None:
+        port.handshakes = Handshakes(cast(Any, Clock()))
+        wire, heard, said = FakeTransport(), ssl.MemoryBIO(), ssl.MemoryBIO()
+        node: Any = port.buildProtocol(None)
+        wire.connect(node)
+        tls = guest.dials.wrap_bio(heard, said)
+        for _ in range(2):
+            with suppress(ssl.SSLWantReadError):
+                tls.do_handshake()
+            node.dataReceived(said.read())
+            heard.write(b"".join(wire.written))
+        assert node.who is GUEST
+        for line in data.split(b"\n")[:20]:
+            with suppress(ssl.SSLError):
+                if line == b"?":
+                    tls.unwrap()
+                elif line.startswith(b"!"):
+                    said.write(line * (65_536 // len(line)))
+                else:
+                    tls.write(line)
+            node.dataReceived(said.read())
+            shell.end_turn()
+        assert node._incoming.pending < 65_536, "it keeps what it will never read"
+        assert node.is_let_in or not shell.clients.streams, "or his records would count for ever"
+        wire.lose()
+        shell.clock.advance(1)
+
+    hello = frame(encode(client_hello(token=TOKEN)))
+    return [hello + b"\n?\n!\x17\3\3\0\1a\n!a", hello[:9] + b"\n" + hello[9:] + b"\n!\x17\3\3", b"?\n!a"], take, nothing
+
+
 def configurations() -> Door:
     """`cluster.yml`."""
 
@@ -323,6 +364,7 @@ DOORS: Final[dict[str, Callable[[], Door]]] = {
     "tokens": tokens,
     "pages": pages,
     "handshakes": handshakes,
+    "records": records,
     "configurations": configurations,
     "snapshots": snapshots,
 }

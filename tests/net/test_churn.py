@@ -84,6 +84,12 @@ def test_a_port_scanner_keeps_nobody_waiting(port: Port) -> None:
         wire.protocol.connectionLost(Failure(ConnectionDone()))
 
 
+def test_silent_connections_count_if_there_is_no_end_of_them(port: Port) -> None:
+    for wire in [port.connect() for _ in range(5 * MANY)]:
+        wire.protocol.connectionLost(Failure(ConnectionDone()))
+    assert not is_in(port.connect()), "they have held places"
+
+
 def test_silent_connections_count_if_the_node_had_to_close_them(port: Port) -> None:
     for wire in [port.connect() for _ in range(MANY)]:
         wire.protocol.connectionLost(Failure(ConnectionAborted()))
@@ -149,6 +155,18 @@ def test_who_is_answered_at_once_in_a_flood_from_his_own_address(
     wire, overheard = port.connect(), port.connect()
     wire.protocol.dataReceived(hello)
     assert bool(wire.value()) is is_in(wire) is goes_in
+    overheard.protocol.dataReceived(hello)
+    assert not is_in(overheard)
+
+
+def test_a_ticket_that_was_overheard_before_the_flood_is_used_up(port: Port, tmp_path: Path) -> None:
+    hello = hello_of(tmp_path / "operator.crt")
+    wires = [port.connect(OTHER), port.connect()]
+    for wire in wires:
+        wire.protocol.dataReceived(hello)
+    assert [wire.protocol.has_ticket for wire in wires] == [True, False]
+    port.churn()
+    overheard = port.connect()
     overheard.protocol.dataReceived(hello)
     assert not is_in(overheard)
 

@@ -31,6 +31,12 @@ MUTANTS: dict[str, tuple[Any, str, str, Callable[..., None]]] = {
         "False",
         tls.test_whoever_greets_as_a_node_must_have_its_certificate,
     ),
+    "a user who is called like a node greets as that node": (
+        LocalNode.check_peer,
+        "(who.kind, who.name)",
+        "(NODE, who.name)",
+        tls.test_whoever_greets_as_a_node_must_have_its_certificate,
+    ),
     "a user's certificate counts as a node's": (
         Papers.recognise_node,
         "who.kind != NODE or ",

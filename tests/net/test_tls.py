@@ -3,11 +3,14 @@
 import datetime as dt
 import os
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import patch
 
 import pytest
+from cryptography.hazmat.primitives import serialization
 from twisted.internet.error import ConnectionDone
 from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.task import Clock
@@ -19,6 +22,7 @@ from paxos_twisted.identity import Identity, IdentityError, my_identity, node_fi
 from paxos_twisted.net.greeting import LocalNode
 from paxos_twisted.net.tls import (
     HANDSHAKES_AT_ONCE,
+    RECORD_BYTES,
     Encrypted,
     EncryptedDial,
     EncryptedPort,
@@ -108,7 +112,7 @@ def ends(words: bytes = b"") -> tuple[End, Factory[Any]]:
 @pytest.fixture(scope="module")
 def certs(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("certs")
-    issue(folder, "demo", {1: ["127.0.0.1"], 2: ["node2.example"]}, ["operator", "ann"])
+    issue(folder, "demo", {1: ["127.0.0.1"], 2: ["node2.example"]}, ["operator", "ann", "2"])
     return folder
 
 
@@ -203,6 +207,7 @@ def test_whoever_greets_as_a_node_must_have_its_certificate(certs: Path) -> None
         ("node-2", ""),
         ("node-1", "node 1 says that it is node 2"),
         ("ann", "user ann says that it is"),
+        ("2", "user 2 says that it is node 2"),
     ):
         rejected = one.check_peer(hello, read(certs / f"{name}.crt").who)
         assert (rejected.text if rejected else "").startswith(text), name
@@ -260,7 +265,7 @@ def test_one_turn_is_never_full_of_handshakes(certs: Path) -> None:
             one.go_on()
 
 
-def test_last_words_arrive_and_the_other_side_may_go_on(certs: Path) -> None:
+def test_last_words_arrive_and_what_still_comes_costs_nothing(certs: Path) -> None:
     client, server, connection = talk(certs / "ann.crt", certs / "node-1.crt")
     dialled, accepted = connection.ends
     accepted.write(b"last words")
@@ -270,7 +275,55 @@ def test_last_words_arrive_and_the_other_side_may_go_on(certs: Path) -> None:
     assert client.heard == b"last words"
     dialled.write(b", still coming")
     accepted.dataReceived(connection.wires[0].waiting)
-    assert server.heard == SECRET + b", still coming"
+    assert (server.heard, accepted._incoming.pending) == (SECRET, 0)
+
+
+def test_nothing_is_kept_of_what_comes_behind_a_goodbye(certs: Path) -> None:
+    _, _, connection = talk(certs / "ann.crt", certs / "node-1.crt")
+    dialled, accepted = connection.ends
+    dialled.loseWriteConnection()
+    accepted.dataReceived(connection.wires[0].waiting + bytes(1 << 20))
+    assert accepted._incoming.pending < 4 * RECORD_BYTES
+    assert connection.wires[1].is_closing
+
+
+def test_any_number_of_small_records_may_come_in_any_pieces(certs: Path) -> None:
+    _, server, connection = talk(certs / "ann.crt", certs / "node-1.crt")
+    for _ in range(3000):
+        connection.ends[0].write(b".")
+    said = connection.wires[0].waiting
+    for at in range(0, len(said), 7):
+        connection.ends[1].dataReceived(said[at : at + 7])
+    assert (server.heard, server.lost) == (SECRET + 3000 * b".", "")
+
+
+@pytest.mark.parametrize("is_let_in", [False, True])
+def test_but_not_from_a_guest_until_he_is_let_in(certs: Path, is_let_in: bool) -> None:
+    _, server, connection = talk(certs / "ca.crt", certs / "node-1.crt")
+    connection.ends[1].is_let_in = is_let_in
+    for _ in range(300):
+        connection.ends[0].write(b".")
+    connection.go_on()
+    assert server.lost == ("" if is_let_in else "it sends many records with little or nothing in them")
+
+
+def test_the_buffers_of_tls_stay_small(certs: Path) -> None:
+    """They never shrink, and no budget knows of them."""
+    _, server, connection = talk(certs / "ann.crt", certs / "node-1.crt")
+    dialled, accepted = connection.ends
+    outgoing, incoming = dialled._outgoing, accepted._incoming
+    held: list[int] = []
+
+    def note(buffer: Any, call: Callable[..., Any], *data: bytes) -> Any:
+        held.append(buffer.pending + sum(map(len, data)))
+        return call(*data)
+
+    dialled._outgoing = SimpleNamespace(read=partial(note, outgoing, outgoing.read))
+    accepted._incoming = SimpleNamespace(write=partial(note, incoming, incoming.write))
+    dialled.write(bytes(1 << 20))
+    connection.go_on()
+    assert server.heard == SECRET + bytes(1 << 20)
+    assert max(held) < 2 * RECORD_BYTES
 
 
 # Identities in files.
@@ -293,6 +346,48 @@ def test_new_certificates_are_used_without_a_restart(tmp_path: Path, monkeypatch
     trouble, warning = troubles
     assert warning.startswith(f"{tmp_path}/node-1.crt ends on "), "said once"
     assert trouble.startswith(f"new certificates are not used: {tmp_path}/node-1.crt")
+
+
+def test_a_new_key_is_used_once_its_mode_is_mended(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(identity, "LOOK_S", 0)
+    issue(tmp_path, "demo", {})
+    own = Identity(tmp_path / "operator.crt")
+    before = own.papers
+    issue(tmp_path, "demo", {}, anew=True)
+    open_to_all(tmp_path)
+    assert own.papers is before
+    (tmp_path / "operator.key").chmod(0o600)
+    assert own.papers is not before
+
+
+def of_another_node(folder: Path) -> None:
+    for suffix in "crt", "key":
+        (folder / f"node-2.{suffix}").replace(folder / f"node-1.{suffix}")
+
+
+def with_a_passphrase(folder: Path) -> None:
+    file = folder / "node-1.key"
+    form = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.BestAvailableEncryption(b"a")
+    file.write_bytes(serialization.load_pem_private_key(file.read_bytes(), None).private_bytes(*form))
+
+
+def long_ended(folder: Path) -> None:
+    with patch.object(authority, "AHEAD", dt.timedelta(days=100)):
+        issue(folder, "demo", {1: []}, anew=True, days=-31)
+
+
+@pytest.mark.parametrize("spoil", [of_another_node, with_a_passphrase, long_ended])
+def test_new_certificates_that_would_shut_a_node_out_are_not_used(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, spoil: Callable[[Path], None]
+) -> None:
+    monkeypatch.setattr(identity, "LOOK_S", 0)
+    issue(tmp_path, "demo", {1: [], 2: []})
+    troubles: list[str] = []
+    own = Identity(node_file(tmp_path, 1), troubles.append)
+    before = own.papers
+    spoil(tmp_path)
+    assert own.papers is before
+    assert troubles[0].startswith(f"new certificates are not used: {tmp_path}/node-1.")
 
 
 def open_to_all(folder: Path) -> None:
