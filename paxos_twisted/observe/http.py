@@ -7,6 +7,7 @@ Everything is rendered on the reactor's thread from the objects given to `make_s
 # (twisted.web has few annotations, and its interfaces are zope's, which mypy does not know)
 
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from types import MappingProxyType
@@ -41,6 +42,12 @@ LOOK: Final = "look"
 
 HEALTH: Final = (b"livez", b"readyz")
 """The pages that answer everybody."""
+
+PIECES_MAX: Final = 100
+"""Lines in the head of a request, and arguments in its first one. They are taken apart before we know who asks."""
+
+BRACKETS_MAX: Final = 300
+"""In an order. A much deeper one could be read and carried out, and then be too deep to be written down."""
 
 log = Logger()
 
@@ -155,35 +162,26 @@ class _Folder(Resource):
 
 
 class _LimitedRequest(Request):
-    """A request that does not read long bodies: they are answered with 413 and the connection is closed."""
+    """A request that reads no long body, and none in chunks: each could hold a single byte."""
 
-    _body_bytes = 0
     _refused = False
 
     def gotLength(self, length: int | None) -> None:
-        super().gotLength(0 if length and length > HTTP_BODY_BYTES_MAX else length)
-        if length and length > HTTP_BODY_BYTES_MAX:
-            self._refuse()
-
-    def handleContentChunk(self, data: bytes) -> None:
-        self._body_bytes += len(data)
-        if self._refused:
-            return
-        if self._body_bytes > HTTP_BODY_BYTES_MAX:
-            self._refuse()
-        else:
-            super().handleContentChunk(data)
+        super().gotLength(0)
+        if length is None:
+            self._refuse("411 Length Required", "a body needs the header Content-Length")
+        elif length > HTTP_BODY_BYTES_MAX:
+            self._refuse("413 Content Too Large", f"the body is longer than {HTTP_BODY_BYTES_MAX} bytes")
 
     def process(self) -> None:
         if not self._refused:
             cast(_Visit, self.channel.transport).on_request()
             super().process()
 
-    def _refuse(self) -> None:
+    def _refuse(self, status: str, text: str) -> None:
         self._refused = True
-        body = f"the body is longer than {HTTP_BODY_BYTES_MAX} bytes\n".encode()
-        head = f"HTTP/1.1 413 Content Too Large\r\nContent-Type: {TEXT}\r\nContent-Length: {len(body)}\r\n"
-        self.channel.write(head.encode() + b"Connection: close\r\n\r\n" + body)
+        head = f"HTTP/1.1 {status}\r\nContent-Type: {TEXT}\r\nContent-Length: {len(text) + 1}\r\n"
+        self.channel.write(f"{head}Connection: close\r\n\r\n{text}\n".encode())
         self.channel.loseConnection()
 
 
@@ -194,6 +192,11 @@ class _Visit(ProtocolWrapper):
     stage = 0
     """0: its request is not complete. 1: its answer is not read. 2: it waits for its answer."""
     _timer: DelayedCall | None = None
+
+    @property
+    def rank(self) -> int:
+        """The lowest one gives way."""
+        return 2 if getattr(self.transport, "has_ticket", False) else self.stage
 
     def connectionMade(self) -> None:
         self._end_within(HTTP_REQUEST_S, "timeout", "has not sent a whole request")
@@ -253,8 +256,9 @@ class _Visit(ProtocolWrapper):
 
 
 class _Door(WrappingFactory):
-    """Lets everybody in. When HTTP_CONNECTIONS_MAX are inside, one goes: whoever came first of those that have not
-    asked yet, or else of those that do not read their answer. So a health check is answered, whatever others do."""
+    """Lets everybody in. When HTTP_CONNECTIONS_MAX are inside, one goes: of those that have not asked yet, or else of
+    those that do not read their answer, the first one from the address that has most. So a health check is answered,
+    whatever others do. Who has shown a ticket stays as if he had asked."""
 
     noisy = False
     protocol = _Visit
@@ -265,21 +269,31 @@ class _Door(WrappingFactory):
         """What clients and nodes are told that have taken this for their port."""
         self.clock = clock
         self.count = count
-        self.visits: dict[_Visit, None] = {}
-        """A set that keeps its order."""
+        self.visits: dict[_Visit, str] = {}
+        """And where they come from; the oldest first."""
 
     def buildProtocol(self, addr: IAddress | None) -> ProtocolWrapper | None:  # type: ignore[override]
         if len(self.visits) >= HTTP_CONNECTIONS_MAX:
-            first = min(self.visits, key=lambda visit: visit.stage)
+            hosts = Counter(self.visits.values())
+            first = min(self.visits, key=lambda visit: (visit.rank, -hosts[self.visits[visit]]))
             first.turn_away("full", f"gives way: {HTTP_CONNECTIONS_MAX} connections are open")
         visit = super().buildProtocol(addr)
         assert isinstance(visit, _Visit)
-        self.visits[visit] = None
+        self.visits[visit] = getattr(addr, "host", "")
         return visit
 
 
 class _Channel(http.HTTPChannel):
     """Answers one request: what else was sent with it is not even read."""
+
+    _lines = 0
+
+    def lineReceived(self, line: bytes) -> None:
+        self._lines += 1
+        if self._lines > PIECES_MAX or (self._lines <= 2 and line.count(b"&") + line.count(b";") > PIECES_MAX):
+            self._respondToBadRequestAndDisconnect()
+        else:
+            super().lineReceived(line)
 
     def checkPersistence(self, request: http.Request, version: bytes) -> bool:
         request.responseHeaders.setRawHeaders(b"Connection", [b"close"])
@@ -377,7 +391,8 @@ def make_site(
             if isinstance(child, Page) and path not in HEALTH:
                 child.answer = partial(_guarded, guard, child.answer)
     not_here = f"this is the HTTP port of {title}; clients and nodes connect to {address}"
-    return _Door(_Site(root, requestFactory=_LimitedRequest, timeout=None, reactor=reactor), clock, count, not_here)
+    site = _Site(root, requestFactory=_LimitedRequest, timeout=None, reactor=reactor, parsePOSTFormSubmission=False)
+    return _Door(site, clock, count, not_here)
 
 
 def make_root(
@@ -459,11 +474,13 @@ class _Order:
             return sentence(403, "admin calls need TLS and a certificate of this cluster: paxosctl has both")
         if request.getHeader(b"content-type") != b"application/json":  # no page of others can make a browser send that
             return sentence(415, "admin calls need the header Content-Type: application/json")
+        assert request.content is not None
+        body = request.content.read()
+        if body.count(b"[") + body.count(b"{") > BRACKETS_MAX:
+            return sentence(400, f"the body is not a JSON object: it has more than {BRACKETS_MAX} brackets")
         try:
-            assert request.content is not None
-            body = request.content.read()
             order = msgspec.json.decode(body, type=dict[str, Any]) if body.strip() else {}
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
             return sentence(400, f"the body is not a JSON object: {error}")
         about = dict(order)  # actions take it to pieces
 

@@ -73,8 +73,8 @@ class Node:
             count=lambda reason, text: self.closed.append(reason),
         )
 
-    def connect(self, site: Factory | None = None) -> tuple[Any, Wire]:
-        protocol: Any = (site or self.site()).buildProtocol(IPv4Address("TCP", "127.0.0.1", 1))
+    def connect(self, site: Factory | None = None, host: str = "127.0.0.1") -> tuple[Any, Wire]:
+        protocol: Any = (site or self.site()).buildProtocol(IPv4Address("TCP", host, 1))
         assert protocol is not None
         wire = Wire()
         protocol.makeConnection(wire)
@@ -359,13 +359,21 @@ def test_announced_long_body_is_a_413_before_it_is_sent(node: Node) -> None:
     protocol.connectionLost(Failure(ConnectionDone()))
 
 
-def test_unannounced_long_body_is_a_413_when_it_gets_too_long(node: Node) -> None:
+@pytest.mark.parametrize(
+    ("said", "code"),
+    [
+        pytest.param(b"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n" + 9000 * b"1\r\nx\r\n", 411, id="chunks"),
+        pytest.param(b"GET / HTTP/1.1\r\na: b\r\n" + 9000 * b" \r\n" + b"\r\n", 400, id="lines"),
+        pytest.param(b"GET /?" + 7000 * b"=&" + b" HTTP/1.1\r\n\r\n", 400, id="arguments"),
+        pytest.param(
+            b"POST / HTTP/1.1\r\nContent-Type: multipart/form-data\r\nContent-Length: 1\r\n\r\nx", 405, id="form"
+        ),
+    ],
+)
+def test_nobody_makes_a_node_take_thousands_of_pieces_apart(node: Node, said: bytes, code: int) -> None:
     protocol, wire = node.connect()
-    protocol.dataReceived(request("POST", "/admin/snapshot", Transfer_Encoding="chunked", **AS_JSON))
-    for _ in range(20):
-        protocol.dataReceived(b"1000\r\n" + b"x" * 4096 + b"\r\n")
-    protocol.dataReceived(b"0\r\n\r\n")
-    assert answer(wire.value()).code == 413
+    protocol.dataReceived(said)
+    assert wire.value().startswith(b"HTTP/1.1 %d" % code)
     assert wire.value().count(b"HTTP/1.1") == 1
     assert wire.disconnecting
     assert node.orders == []
@@ -400,6 +408,22 @@ def test_health_is_answered_whoever_holds_all_places(node: Node, said: bytes) ->
     assert node.closed == ["full"]
     lose([*crowd, check])
     assert node.clock.getDelayedCalls() == []
+
+
+@pytest.mark.parametrize(("host", "has_ticket"), [("127.0.0.1", True), ("192.0.2.7", False)])
+def test_a_crowd_does_not_push_out_who_still_shakes_hands(node: Node, host: str, has_ticket: bool) -> None:
+    site = node.site()
+    first: Any = node.connect(site, host)
+    first[1].has_ticket = has_ticket
+    crowd = [node.connect(site) for _ in range(2 * HTTP_CONNECTIONS_MAX)]
+    assert not first[1].aborted
+    lose([first, *crowd])
+
+
+def test_no_order_is_carried_out_that_may_be_too_deep_to_be_written_down(node: Node) -> None:
+    body = b'{"a":' + 600 * b"[" + 600 * b"]" + b"}"
+    assert node.ask("POST", "/admin/snapshot", body, **AS_JSON).code == 400
+    assert node.orders == []
 
 
 def test_who_waits_for_an_answer_stays(node: Node) -> None:
