@@ -14,7 +14,6 @@ executed, as in our systemd unit.
 # (Failure has no annotations)
 
 import ssl
-from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -26,7 +25,7 @@ from twisted.internet.protocol import ClientFactory, Factory, Protocol, connecti
 from twisted.python.failure import Failure
 from zope.interface import directlyProvides, providedBy  # type: ignore[import-untyped]
 
-from paxos_twisted.identity import GUEST, Identity, Papers, Stranger, Who, why_not
+from paxos_twisted.identity import GUEST, NODE, Identity, Papers, Stranger, Who, why_not
 from paxos_twisted.net.churn import HELLO, Churn, Waiting
 from paxos_twisted.net.reactor import Clock
 
@@ -48,6 +47,14 @@ EMPTY_RECORD_BYTES: Final = 1024
 STRANGER_RECORD_BYTES: Final = 128
 """What any other record of a guest counts for, until he is let in: or he could send each byte in one of its own."""
 
+SMALL_RECORD_BYTES: Final = 1024
+SMALL_RECORDS_MAX: Final = 64
+"""So many small records of a client are read since the node has last told it something. One read may bring 3000, each
+with a single byte. Further ones stand in line with the handshakes, …"""
+
+SMALL_RECORDS_AT_ONCE: Final = 8
+"""… and so many are read each time."""
+
 HANDSHAKES_AT_ONCE: Final = 4
 """So many halves of handshakes a node does in one turn: each takes up to 1 ms, before the other side has proved
 anything."""
@@ -63,28 +70,35 @@ class Handshakes:
     def __init__(self, clock: Clock) -> None:
         self.churn = Churn(clock)
         self._clock = clock
-        self._waiting: deque[Encrypted] = deque()
+        self._waiting: dict[Encrypted, None] = {}  # a set that keeps its order
         self._left = HANDSHAKES_AT_ONCE
 
     def add(self, connection: "Encrypted") -> None:
-        """Go on with the handshake of a connection when it is its turn. Until then it is not read."""
-        self._waiting.append(connection)
+        """Go on with a connection when it is its turn. Until then it is not read."""
         if self._left:
-            self._next()
+            self._spend()
+            connection.on_turn()
         else:
-            connection.transport.pauseProducing()
+            self.add_later(connection)
 
-    def _next(self) -> None:
+    def add_later(self, connection: "Encrypted") -> None:
+        """The same, but not now."""
+        if self._left == HANDSHAKES_AT_ONCE:
+            self._spend()
+        self._waiting[connection] = None
+        connection.transport.pauseProducing()
+
+    def _spend(self) -> None:
         if self._left == HANDSHAKES_AT_ONCE:
             self._clock.callLater(0, self._begin_turn)
         self._left -= 1
-        self._waiting.popleft().go_on()
 
     def _begin_turn(self) -> None:
         self._left = HANDSHAKES_AT_ONCE
         while self._waiting and self._left:
-            self._waiting[0].transport.resumeProducing()
-            self._next()
+            connection = next(iter(self._waiting))
+            del self._waiting[connection]
+            self.add(connection)
 
 
 class Encrypted(Protocol):
@@ -121,7 +135,9 @@ class Encrypted(Protocol):
         self._handshakes = handshakes
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()  # they never shrink: a record at a time
         self._came = b""  # and waits for its turn, or for the rest of its record
-        self._empty_bytes = self._data_bytes = 0
+        self._empty_bytes = self._data_bytes = self._small_records = 0
+        self._is_behind = False  # whole records wait in `_came`
+        self._is_paused = False  # by the protocol
         is_dialled = handshakes is not None
         self._tls = tls.wrap_bio(self._incoming, self._outgoing, is_dialled, None if is_dialled else papers.ticket())
         self._held: list[bytes] | None = []  # written before the proof; None: it has been given
@@ -143,7 +159,7 @@ class Encrypted(Protocol):
             return
         if self._is_closing or self._trouble:
             return
-        records = []
+        records, self._small_records = [], 0
         for at in range(0, len(data), RECORD_BYTES):
             self._tls.write(data[at : at + RECORD_BYTES])
             records.append(self._outgoing.read())
@@ -152,6 +168,19 @@ class Encrypted(Protocol):
     def writeSequence(self, iovec: Any) -> None:
         """The same of several pieces."""
         self.write(b"".join(iovec))
+
+    def pauseProducing(self) -> None:
+        """Hand nothing over for now."""
+        self._is_paused = True
+        self.transport.pauseProducing()
+
+    def resumeProducing(self) -> None:
+        """Do so again."""
+        self._is_paused = False
+        if self._is_behind and self._handshakes is not None:
+            self._handshakes.add_later(self)
+        else:
+            self.transport.resumeProducing()
 
     def loseWriteConnection(self) -> None:
         """Say that nothing more will come. What the other side still sends is thrown away."""
@@ -195,14 +224,27 @@ class Encrypted(Protocol):
         else:
             self.go_on()
 
+    def on_turn(self) -> None:
+        """It has stood in line."""
+        if not self._is_paused:
+            self.transport.resumeProducing()
+            self._small_records = min(self._small_records, SMALL_RECORDS_MAX - SMALL_RECORDS_AT_ONCE)
+            self.go_on()
+
     def go_on(self) -> None:
         """Take what has come: the next step of the handshake, and data."""
-        came, at = self._came, 0
+        came, at, self._is_behind = self._came, 0, False
         parts: list[bytes] = []
-        while at + HEAD_BYTES <= len(came) and not (self._trouble or self._is_lost):
+        while at + HEAD_BYTES <= len(came) and not (self._trouble or self._is_lost or self._is_closing):
             size = HEAD_BYTES + min(came[at + 3] << 8 | came[at + 4], RECORD_BYTES + 256)  # it refuses longer ones
             if at + size > len(came) and came[at] in KINDS:
                 break
+            if size < SMALL_RECORD_BYTES:
+                if self._small_records >= SMALL_RECORDS_MAX and self._handshakes and self.who and self.who.kind != NODE:
+                    self._is_behind = True
+                    self._handshakes.add_later(self)
+                    break
+                self._small_records += 1
             self._incoming.write(came[at : at + size])
             at, part = at + size, b""
             if self._held is not None:

@@ -23,6 +23,7 @@ from paxos_twisted.net.greeting import LocalNode
 from paxos_twisted.net.tls import (
     HANDSHAKES_AT_ONCE,
     RECORD_BYTES,
+    SMALL_RECORDS_MAX,
     Encrypted,
     EncryptedDial,
     EncryptedPort,
@@ -294,7 +295,31 @@ def test_any_number_of_small_records_may_come_in_any_pieces(certs: Path) -> None
     said = connection.wires[0].waiting
     for at in range(0, len(said), 7):
         connection.ends[1].dataReceived(said[at : at + 7])
+        clock_of(connection).advance(0)
     assert (server.heard, server.lost) == (SECRET + 3000 * b".", "")
+
+
+def clock_of(connection: Talk) -> Any:
+    return connection.ends[1]._handshakes.churn.clock
+
+
+@pytest.mark.parametrize(("name", "is_slowed"), [("ann", True), ("node-2", False)])
+def test_no_client_fills_a_turn_with_small_records(certs: Path, name: str, is_slowed: bool) -> None:
+    _, server, connection = talk(certs / f"{name}.crt", certs / "node-1.crt")
+    (dialled, accepted), wire, said = connection.ends, connection.wires[1], bytes(range(256)) * 4
+    server.heard = b""
+    for byte in said:
+        dialled.write(bytes((byte,)))
+    connection.go_on()
+    heard = server.heard
+    assert (len(heard) <= SMALL_RECORDS_MAX) is wire.is_paused is is_slowed
+    accepted.pauseProducing()
+    clock_of(connection).advance(0)
+    assert (server.heard, wire.is_paused) == (heard, True), "a protocol that has paused gets nothing"
+    accepted.resumeProducing()
+    assert wire.is_paused is is_slowed
+    clock_of(connection).advance(0)
+    assert (server.heard, wire.is_paused) == (said, False)
 
 
 @pytest.mark.parametrize("is_let_in", [False, True])
@@ -303,6 +328,8 @@ def test_but_not_from_a_guest_until_he_is_let_in(certs: Path, is_let_in: bool) -
     connection.ends[1].is_let_in = is_let_in
     for _ in range(300):
         connection.ends[0].write(b".")
+    connection.go_on()
+    clock_of(connection).advance(0)
     connection.go_on()
     assert server.lost == ("" if is_let_in else "it sends many records with little or nothing in them")
 
