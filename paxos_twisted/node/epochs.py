@@ -85,7 +85,7 @@ class Epochs(Service):
         """What archives may still want from before the members changed."""
         self._node = node
         self._since = Since(node.config.node(node.node).data_dir)
-        self.learner = Learner(node.config.shared, self._apis_at)
+        self.learner = Learner(node.node, node.config.shared, self._apis_at)
         self._is_told = False  # of a newer epoch, by a peer that may have no majority without this node
         self._next: DelayedCall | None = None  # None while it looks
 

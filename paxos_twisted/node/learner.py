@@ -1,7 +1,7 @@
 """A new node catches up without a vote: it fetches the state, and then follows the log as an archive does.
 
-It writes nothing and promises nothing, and no member waits for it. When it applies a seal that names it, it has the
-state with which the next epoch begins. Everything here blocks, and runs in one thread at a time.
+It writes nothing and promises nothing. When it applies a seal that names it, it has the state with which the next epoch
+begins. Everything here blocks, and runs in one thread at a time.
 """
 
 import time
@@ -22,7 +22,7 @@ from paxos_twisted.replica.tail import Place
 from paxos_twisted.storage.archive import Passage, PassageError, open_passage
 from paxos_twisted.storage.backup import Backup, BackupError
 from paxos_twisted.storage.directory import FirstState, first_state
-from paxos_twisted.types import NO_SLOT, NodeId
+from paxos_twisted.types import NO_NODE, NO_SLOT, NodeId
 
 FAILURES_MAX: Final = 3
 """When so often in a row nobody can tell what comes next, the state is given up."""
@@ -37,10 +37,13 @@ class Learner:
     """The state of a cluster at a node that is no member.
 
     Args:
+        node: this node.
         apis_at: the pages of other nodes, by their ids; those of these seats are among them.
     """
 
-    def __init__(self, shared: Shared, apis_at: Callable[[Sequence[Seat]], dict[NodeId, NodeApi]]) -> None:
+    def __init__(
+        self, node: NodeId, shared: Shared, apis_at: Callable[[Sequence[Seat]], dict[NodeId, NodeApi]]
+    ) -> None:
         self.status = LearnerStatus()
         """For other threads."""
         self.users = Users()
@@ -49,6 +52,7 @@ class Learner:
         """Set by another thread."""
         self.rescue = ""
         """Which rescue the cluster has come from."""
+        self._node = node
         self._shared = shared
         self._apis_at = apis_at
         self._state: ReplicatedState | None = None
@@ -73,7 +77,7 @@ class Learner:
         self._sources = sorted(self._apis_at(source.seats).values(), key=lambda api: api.node != source.node)
         self.rescue, self._failures = source.rescue, 0
         try:
-            with self._sources[0].long_order("backup", {"stale": True}) as answer:
+            with self._sources[0].long_order("backup", {"stale": True, "learner": self._node}) as answer:
                 backup = Backup(answer)
                 if backup.head.epoch == source.epoch:
                     self._install(backup)
@@ -126,7 +130,7 @@ class Learner:
         troubles = []
         for api in self._sources:
             try:
-                passage = passage_behind(api, self._place)
+                passage = passage_behind(api, self._place, self._node)
             except (NodeError, PassageError) as error:
                 troubles.append(f"node {api.node}: {error}")
             else:
@@ -150,12 +154,12 @@ class Learner:
         self._state, self.status = None, LearnerStatus(trouble=trouble)
 
 
-def passage_behind(api: NodeApi, place: Place) -> Passage:
-    """What a node has applied behind a place, or the beginning of that.
+def passage_behind(api: NodeApi, place: Place, learner: NodeId = NO_NODE) -> Passage:
+    """What a node has applied behind a place, or the beginning of that. For a `learner` it keeps the rest.
 
     Raises:
         NodeError, PassageError: it does not tell.
     """
     log_name, slot = place
-    with api.long_order("archive", {"log": log_name, "slot": slot}) as answer:
+    with api.long_order("archive", {"log": log_name, "slot": slot, "learner": learner}) as answer:
         return open_passage(answer.read())

@@ -46,7 +46,7 @@ from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.inputs import Inputs
 from paxos_twisted.storage.archive import GONE, Passage, seal_passage
 from paxos_twisted.storage.backup import Head, stream
-from paxos_twisted.types import NodeId, Slot
+from paxos_twisted.types import NO_NODE, NodeId, Slot
 from paxos_twisted.wire.client import NoLeader
 from paxos_twisted.wire.client import Reply as ClientReply
 
@@ -102,12 +102,13 @@ class Orders:
     def backup(self, order: dict[str, Any]) -> "Deferred[Reply]":
         """The state of the cluster, as a stream (see `paxos_twisted.storage.backup`). It has everything that was
         answered before, unless {"stale": true} is content with what this node has, also without a majority. With
-        {"whole": true} another node can go on with it.
+        {"whole": true} another node can go on with it. For {"learner": an id} the log behind it is kept.
 
         Raises:
             Refusal: this node cannot tell whether it has everything.
         """
         is_stale, is_whole = order.pop("stale", False) is True, order.pop("whole", False) is True
+        learner = _learner_of(order)
         driver = self._running(order).driver
         done: Deferred[Reply] = Deferred()
 
@@ -115,7 +116,7 @@ class Orders:
             if is_whole:
                 driver.photograph(lambda picture: done.callback(self._stream(driver, picture)))
             else:
-                done.callback(self._stream(driver, driver.state.photograph()))
+                done.callback(self._stream(driver, driver.state.photograph(), learner))
 
         if is_stale or not driver.is_ordered:  # without a leader nobody could tell
             self._inputs.call(take)
@@ -125,7 +126,7 @@ class Orders:
             self._inputs.on_reads(moment)
         return done
 
-    def _stream(self, driver: Driver, picture: Picture) -> Reply:
+    def _stream(self, driver: Driver, picture: Picture, learner: NodeId = NO_NODE) -> Reply:
         shared, state = self._config.shared, driver.state
         head = Head(
             state.application.format,
@@ -140,10 +141,14 @@ class Orders:
             shared.session_expiry,
             shared.state_mib,
         )
-        return Reply(200, "application/octet-stream", Stream(self._clock, stream(head, picture)))
+        pieces = stream(head, picture)
+        if learner != NO_NODE:
+            pieces = driver.tail.learners.give_state(learner, picture.slot, pieces)
+        return Reply(200, "application/octet-stream", Stream(self._clock, pieces))
 
     def archive(self, order: dict[str, Any]) -> Reply:
         """What was applied behind a slot: {"log": as the backup says, "slot": …}. See `paxos_twisted.storage.archive`.
+        For {"learner": an id} the rest is kept.
 
         Raises:
             Refusal: this node does not have it any more (410), or is not ready.
@@ -152,8 +157,9 @@ class Orders:
         log_name, slot = order.pop("log", None), order.pop("slot", None)
         if not isinstance(log_name, str) or type(slot) is not int:
             raise ValueError("this order takes log and slot")
+        learner = _learner_of(order)
         driver = self._running(order).driver
-        behind = driver.tail.behind(log_name, Slot(slot))
+        behind = driver.tail.behind(log_name, Slot(slot), learner)
         if driver.lack and (behind is None or behind.is_all):  # others may have more
             raise Refusal(f"node {driver.node} is not ready: {driver.lack}")
         if behind is None:
@@ -291,6 +297,13 @@ class Orders:
         if parts is None or self._inputs.is_stopped:
             raise Refusal("the node is not running")
         return parts
+
+
+def _learner_of(order: dict[str, Any]) -> NodeId:
+    learner = order.pop("learner", NO_NODE)
+    if type(learner) is not int or not (learner == NO_NODE or 1 <= learner <= NODE_ID_MAX):
+        raise ValueError("a learner is named by its id")
+    return NodeId(learner)
 
 
 def _seats_of(said: object) -> tuple[Seat, ...]:

@@ -304,7 +304,7 @@ class Driver:
     def on_tick(self, now_ms: int) -> None:
         """Time, in milliseconds of a monotonic clock; every TICK_MS."""
         self._now_ms = now_ms
-        self.intake.now_ms = now_ms
+        self.intake.now_ms = self.tail.learners.now_ms = now_ms
         self.participation.on_tick(now_ms)
         if not self.participation.takes_part:
             return
@@ -314,7 +314,8 @@ class Driver:
             self.contain("propose", self._propose_due, now_ms)
         self.snapshots.is_short = self.disk_state is not DiskState.FULL and not (self.has_room and self.may_grow)
         self.snapshots.on_tick(now_ms, is_disk_full=self.disk_state is DiskState.FULL)
-        if self.snapshots.slows_clients or (not self.may_grow and self.snapshots.is_awaited):
+        is_outrun = self.snapshots.slows_clients or self.tail.learners.are_outrun
+        if is_outrun or (not self.may_grow and self.snapshots.is_awaited):
             self._on_slow_down(slow_down := SlowDown(self.node))
             self.network.send(self._other_peers, slow_down)
         self._propose_barrier_if_due()

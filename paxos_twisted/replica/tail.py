@@ -1,4 +1,4 @@
-"""The end of the log: what was decided here last, for whoever archives it (`paxosctl archive`)."""
+"""The end of the log: what was decided here last, for learners and for whoever archives it (`paxosctl archive`)."""
 
 from bisect import bisect_right
 from hashlib import sha256
@@ -7,8 +7,9 @@ from typing import NamedTuple
 from paxos_twisted.core.engine import DecidedRun
 from paxos_twisted.core.replicated import ReplicatedState
 from paxos_twisted.limits import TAIL_ANSWER_BYTES, TAIL_BYTES_MAX
+from paxos_twisted.replica.learners import Learners
 from paxos_twisted.replica.participation import Participation
-from paxos_twisted.types import Slot
+from paxos_twisted.types import NO_NODE, NodeId, Slot
 
 RUN_BYTES = 200
 """What a run takes beside its commands."""
@@ -57,6 +58,7 @@ class Tail:
     def __init__(self, after: Slot, participation: Participation, state: ReplicatedState) -> None:
         self.ended: tuple[Ended, ...] = ()
         """The logs that this process had before, the oldest first; each goes on in the next one, the last in this."""
+        self.learners = Learners()
         self._after = after  # everything behind this slot is here
         self._participation = participation
         self._state = state
@@ -79,11 +81,16 @@ class Tail:
             return
         self._runs.append((now_ms, run))
         self._bytes += len(run.body) + RUN_BYTES
-        if self._bytes > TAIL_BYTES_MAX:
-            count = len(self._runs) // PORTION + 1
+        self.learners.on_written(len(run.body) + RUN_BYTES)
+        if self._bytes > TAIL_BYTES_MAX and (count := self._spare_runs()):
             self._bytes -= sum(len(gone.body) + RUN_BYTES for _, gone in self._runs[:count])
             self._after = _end(self._runs[count - 1])
             del self._runs[:count]
+
+    def _spare_runs(self) -> int:
+        """How many of the oldest runs may go now."""
+        count, needed = len(self._runs) // PORTION + 1, self.learners.needed
+        return count if needed is None else bisect_right(self._runs, needed, hi=count, key=_end)
 
     def begin(self, after: Slot) -> None:
         """The state was replaced by the one after this slot."""
@@ -115,8 +122,9 @@ class Tail:
         """Whether an epoch has ended here since then."""
         return any(one.runs[-1][0] >= time_ms for one in self.ended if one.runs)
 
-    def behind(self, log: str, slot: Slot) -> Behind | None:
-        """What was applied behind a slot of a log, or its beginning; None: it is not here, or not all of it."""
+    def behind(self, log: str, slot: Slot, learner: NodeId = NO_NODE) -> Behind | None:
+        """What was applied behind a slot of a log, or its beginning; None: it is not here, or not all of it. For a
+        `learner` the rest is kept."""
         for index, one in enumerate(self.ended, 1):
             if log == one.log and slot >= one.after:
                 runs, is_all = _some(one.runs, slot)
@@ -126,6 +134,10 @@ class Tail:
         if slot < self._after or not (log == self.log or is_beginning):
             return None
         runs, is_all = _some(self._runs, slot, self._state.applied)
+        if learner != NO_NODE and is_all:
+            self.learners.begin(learner, slot)
+        elif learner != NO_NODE:
+            self.learners.on_given(learner, slot, sum(len(run.body) + RUN_BYTES for _, run in runs))
         return Behind(runs, is_all, None if log == self.log else (self.log, _end(runs[-1]) if runs else slot))
 
 
