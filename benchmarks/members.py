@@ -1,12 +1,14 @@
 """How long does a client wait when the members change, and how long at a planned hand-over?
 
-    python -m benchmarks.members [--engine multipaxos] [--turns 10]
+    python -m benchmarks.members [--engine multipaxos] [--accounts 0] [--turns 10]
 
-One client deposits without a pause, over encrypted connections. In each turn paxosctl lets five members become three,
-moves the leader, lets two new nodes join, and moves the leader again. The table shows the longest time between two
-answers while the command ran. With `status`, which changes nothing, that is the noise of the machine.
+One client deposits without a pause, over encrypted connections. First paxosctl upgrades the format. Then, in each turn,
+it lets five members become three, one, three and five again, and moves the leader in between. The table shows the
+longest time between two answers while the command ran. With `status`, which changes nothing, that is the noise of the
+machine.
 """
 
+import shutil
 import tempfile
 import time
 from collections import defaultdict
@@ -20,26 +22,51 @@ from rich.console import Console
 from rich.table import Table
 
 from benchmarks.options import COUNT
+from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp
 from paxos_twisted.core.registry import ENGINES
+from paxos_twisted.core.replicated import ReplicatedState
+from paxos_twisted.formats import OLDEST
 from paxos_twisted.lab.local import upkeep
 from paxos_twisted.lab.local.cluster import READY_S, LocalCluster
 from paxos_twisted.observe.node_api import NodeStatus
-from paxos_twisted.types import NodeId
+from paxos_twisted.storage.directory import begin, create, first_state
+from paxos_twisted.types import NodeId, Slot
 
-COMING = (NodeId(1), NodeId(2))
+FIRST, SECOND = (NodeId(1), NodeId(2)), (NodeId(3), NodeId(4))
 """These go and come."""
 
 SETTLE_S = 1.5
 """Before each command the client has so long to make its spare connections."""
 
 
+def fill(cluster: LocalCluster, accounts: int) -> None:
+    """Let a cluster that has not run begin with so many accounts, in the oldest format."""
+    bank, shared = Bank(), cluster.config.shared
+    for account in range(1, accounts + 1):
+        bank.apply(BankOp(DEPOSIT, account, 100), 0)
+    state = ReplicatedState(bank, shared.session_expiry, is_ordered=ENGINES[shared.engine].is_ordered)
+    state.applied, bank.format = Slot(0), OLDEST
+    first, made = first_state(state), {}
+    for node in cluster.config.nodes:
+        shutil.rmtree(node.data_dir)
+        made[node.id] = node.data_dir, create(node.data_dir, shared.cluster, node.id, first)
+    begin(made, shared.cluster)
+
+
 def measure(cluster: LocalCluster, turns: int) -> dict[str, list[float]]:
     """The longest waits, in milliseconds, by what was done."""
     waits: dict[str, list[float]] = defaultdict(list)
 
-    def have_learned() -> bool:
-        seen = [cluster.statuses()[node] for node in COMING]
-        return all(isinstance(one, NodeStatus) and one.learner and one.learner.is_caught_up for one in seen)
+    def renew(nodes: tuple[NodeId, ...]) -> None:
+        def have_learned() -> bool:
+            seen = [status for node, status in cluster.statuses().items() if node in nodes]
+            return all(isinstance(one, NodeStatus) and one.learner and one.learner.is_caught_up for one in seen)
+
+        cluster.stop(*nodes)
+        for node in nodes:
+            upkeep.empty(cluster, node)
+        cluster.start(*nodes)
+        cluster.until(have_learned, READY_S, "the new nodes do not catch up")
 
     with connect(cluster.config_path, "bank") as bank, ThreadPoolExecutor(1) as operator:
 
@@ -59,30 +86,32 @@ def measure(cluster: LocalCluster, turns: int) -> dict[str, list[float]]:
             if cluster.config.shared.engine != "epaxos":
                 step(f"hand-over among {size}", "leader", "--move")
 
+        step("upgrade", "members", "upgrade")
         for _ in range(turns):
             step("status", "status")
             hand_over(5)
-            step("from 5 members to 3", "members", "remove", *COMING)
+            step("from 5 members to 3", "members", "remove", *FIRST)
             hand_over(3)
-            cluster.stop(*COMING)
-            for node in COMING:
-                upkeep.empty(cluster, node)
-            cluster.start(*COMING)
-            cluster.until(have_learned, READY_S, "the new nodes do not catch up")
-            step("from 3 members to 5", "members", "add", *COMING)
+            step("from 3 members to 1", "members", "remove", *SECOND)
+            renew(SECOND)
+            step("from 1 member to 3", "members", "add", *SECOND)
+            renew(FIRST)
+            step("from 3 members to 5", "members", "add", *FIRST)
     return waits
 
 
 @click.command()
 @click.option("--engine", type=click.Choice(sorted(ENGINES)), default="multipaxos", show_default=True)
+@click.option("--accounts", default=0, show_default=True, type=click.IntRange(0), help="The size of the state.")
 @click.option("--turns", default=10, show_default=True, type=COUNT, help="Measurements of each kind.")
-def main(engine: str, turns: int) -> None:
+def main(engine: str, accounts: int, turns: int) -> None:
     """Measure how long a client waits for a change of members, and for a hand-over."""
-    table = Table("during", "median ms", "least", "most", title=f"The longest wait, {engine}")
+    table = Table("during", "median ms", "least", "most", title=f"The longest wait, {engine}, {accounts:,} accounts")
     with (
         tempfile.TemporaryDirectory(dir=Path.cwd(), prefix=".bench-") as place,
         LocalCluster.create(Path(place) / "cluster", f=2, engine=engine) as cluster,
     ):
+        fill(cluster, accounts)
         cluster.start()
         cluster.wait_ready()
         for name, waits in measure(cluster, turns).items():

@@ -6,6 +6,8 @@ That begins a new epoch [docs/engines.md, "How members change"], so within a log
 
 To change something: raise NEWEST, ask for the format wherever old and new differ (`Application.format`,
 `storage.seal.Seal.about`, `net.greeting.LocalNode`), and keep the old way for as long as OLDEST says.
+Of a data directory only the records of the log may be sealed in a new way: its other rows outlast the upgrade, and so
+does the last snapshot, until the next one is taken. The state stays in memory: `derive` must not ask for the format.
 `paxos_twisted.lab.next_version` pretends to be such a version.
 """
 

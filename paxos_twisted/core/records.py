@@ -102,6 +102,8 @@ class Bridge(msgspec.Struct, array_like=True, tag=9, frozen=True, gc=False):
     """First slot, count and commands of each."""
     standing: Standing
     """In the next epoch."""
+    formats: tuple[int, int] | None = None
+    """That of the snapshot and these commands, and that of the next log. None: both are that of the data directory."""
 
 
 class Held(msgspec.Struct, array_like=True, tag=20, frozen=True, gc=False):

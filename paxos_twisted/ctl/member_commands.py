@@ -140,7 +140,9 @@ def _upgrade(settings: Settings, config: Config, statuses: Statuses, wait: float
     known = _format_of_all(newest, statuses)
     seen = [status for status in statuses.values() if isinstance(status, NodeStatus)]
     if known > newest.format:
-        _change(config, settings, newest, newest.members, len(newest.members), time.monotonic() + wait, known)
+        deadline = time.monotonic() + wait
+        _take_snapshots({NodeId(member.node): settings.api(config, member) for member in newest.members}, deadline)
+        _change(config, settings, newest, newest.members, len(newest.members), deadline, known)
     elif not known:
         fail("not all members answer, so nobody can tell which version they run. Nothing was changed", EXIT_UNKNOWN)
     elif max(status.newest_format for status in seen) > known:
@@ -211,7 +213,7 @@ def _set(settings: Settings, config: Config, statuses: Statuses, wait: float, no
     deadline = time.monotonic() + wait
     apis = settings.apis(config)
     _wait_for_learners({node: apis[node] for node in up if node not in staying}, deadline)
-    _take_snapshots({NodeId(node): apis[NodeId(node)] for node in staying}, (time.monotonic() + deadline) / 2)
+    _take_snapshots({node: apis[node] for node in up}, deadline)
     _change(config, settings, newest, wanted, len(up), deadline, newest.format)
 
 
@@ -241,18 +243,26 @@ def _progress(learner: LearnerStatus | None) -> str:
 
 
 def _take_snapshots(apis: dict[NodeId, NodeApi], deadline: float) -> None:
-    """From a recent snapshot a member gets to the next epoch in one short write. It gets there without one, too."""
-    slots = {}
+    """From a recent snapshot a node gets to the next epoch in one short write. It gets there without one, too: so they
+    have half of the time that is left."""
+    slots, deadline = {}, (time.monotonic() + deadline) / 2
     for node, api in apis.items():
         with suppress(NodeError):
             slots[node] = api.order("snapshot", {})["slot"]
     while slots and time.monotonic() < deadline:
         time.sleep(LOOK_S)
         for node, status in all_statuses({node: apis[node] for node in slots}).items():
-            is_able = isinstance(status, NodeStatus) and status.ready and status.disk.state == "good"
-            taken = status.snapshot.slot if isinstance(status, NodeStatus) and status.snapshot else NO_SLOT
-            if not is_able or taken >= slots[node]:
+            if not (isinstance(status, NodeStatus) and _is_writing(status, slots[node])):
                 del slots[node]
+
+
+def _is_writing(status: NodeStatus, slot: int) -> bool:
+    """Whether the snapshot that was ordered at this slot is still to come."""
+    if status.disk.state != "good":
+        return False
+    if status.learner is not None:
+        return status.learner.is_writing
+    return status.ready and (status.snapshot.slot if status.snapshot else NO_SLOT) < slot
 
 
 def _change(

@@ -73,9 +73,10 @@ def assemble(
     on_link: Callable[[NodeId, LinkState], None],
     extras: Extras = NO_EXTRAS,
     before: Parts | None = None,
+    learned: ReplicatedState | None = None,
 ) -> Parts:
     """Make and join the parts. Nothing is sent or dialled yet. `before`: those of the epoch before, of which state and
-    clients stay.
+    clients stay; unless the node has `learned` another state, of this `application`.
 
     Raises:
         SnapshotError: the snapshot does not decode, though its digest is right: it is of another version.
@@ -87,7 +88,7 @@ def assemble(
             application, shared.session_expiry, is_ordered=kind.is_ordered, state_mib=shared.state_mib
         )
     else:
-        state = before.driver.state
+        state = learned or before.driver.state
     recovered.fill(state)
     engine: Engine = kind.make(
         node,
@@ -127,7 +128,7 @@ def assemble(
     )
     clients = (
         before.clients
-        if before
+        if before and learned is None
         else ClientPort(
             local=local,
             application=application,

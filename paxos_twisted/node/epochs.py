@@ -1,7 +1,7 @@
 """A change of members, as one node goes through it. [docs/engines.md, "How members change"]
 
 the seal is applied here ────────────> a bridge, in one write ──────────┐
-  … in another format, or no bridge ─┐                                  ├──> another engine, with other links
+  … without a recent snapshot ───────┐                                  ├──> another engine, with other links
 others are an epoch ahead ───────────┴> a new log, with the whole state ┘
 
 Clients stay connected meanwhile. Their requests wait until the next members serve; if that takes long, they are told to
@@ -25,15 +25,15 @@ from twisted.logger import Logger
 
 from paxos_twisted.address import parse_address
 from paxos_twisted.core.command import Seal, Seat
-from paxos_twisted.core.records import SnapshotTaken
+from paxos_twisted.core.records import SnapshotPiece, SnapshotTaken
 from paxos_twisted.core.standing import Standing, gone, standing_in
 from paxos_twisted.formats import problem_of
 from paxos_twisted.net.reactor import DelayedCall
 from paxos_twisted.node.assemble import Parts
-from paxos_twisted.node.learner import Learner, passage_behind
+from paxos_twisted.node.learner import Learned, Learner, passage_behind
 from paxos_twisted.node.since import Since
 from paxos_twisted.observe.node_api import LearnerStatus, NodeApi, NodeError, NodeStatus, all_statuses, apis_of
-from paxos_twisted.replica.bridge import cross
+from paxos_twisted.replica.bridge import cross, cross_as_learner
 from paxos_twisted.replica.inputs import Inputs
 from paxos_twisted.replica.tail import Ended, Place, Tail
 from paxos_twisted.storage.archive import Passage, PassageError
@@ -73,6 +73,8 @@ class Found(NamedTuple):
     """Theirs, if this node is a member."""
     rest: Sequence[Passage] = ()
     """What this node has not seen of its own epoch, for archives; empty: nobody knows it any more."""
+    learned: Learned | None = None
+    """In place of `state`, if this node has applied the seal as a learner."""
 
 
 class Epochs(Service):
@@ -87,6 +89,7 @@ class Epochs(Service):
         self._since = Since(node.config.node(node.node).data_dir)
         self.learner = Learner(node.node, node.config.shared, self._apis_at)
         self._is_told = False  # of a newer epoch, by a peer that may have no majority without this node
+        self._is_saving = False  # pieces of the learner's snapshot are on their way to the disk
         self._next: DelayedCall | None = None  # None while it looks
 
     def startService(self) -> None:
@@ -104,7 +107,21 @@ class Epochs(Service):
     def learner_status(self) -> LearnerStatus | None:
         """For /status."""
         parts = self._node.parts
-        return self.learner.status if parts is not None and not parts.driver.participation.standing.founders else None
+        if parts is None or parts.driver.participation.standing.founders:
+            return None
+        return msgspec.structs.replace(self.learner.status, is_writing=self._is_saving or self._has_more_pieces)
+
+    def order_snapshot(self) -> None:
+        """Let a learner write its state. Not beside a restored backup: the disk keeps only a newer snapshot."""
+        if self.learner.has_state and self._node.inputs.driver.snapshots.base == NO_SLOT:
+            self.learner.wants_snapshot = True
+            self._look_sooner(0)
+
+    @property
+    def _has_more_pieces(self) -> bool:
+        learner = self.learner
+        is_wanted, draft = learner.wants_snapshot, learner.draft  # in this order: its thread may begin one just now
+        return learner.has_state and (is_wanted or (draft is not None and draft.taken is None))
 
     def since_ms(self) -> dict[str, int]:
         """Since when each member is one, by its id. For /status."""
@@ -138,14 +155,25 @@ class Epochs(Service):
 
     async def _pass(self, parts: Parts, seal: Seal) -> None:
         driver, state = parts.driver, parts.driver.state
-        last, is_same_format = state.applied, seal.format == state.application.format
+        last, formats = state.applied, (state.application.format, seal.format)
         state.pass_seal(seal)
         self.ended = driver.tail.end(last, state.applied)
         standing = self._leave(parts, Epoch(seal.epoch + 1, seal.members, driver.participation.standing.rescue))
-        if is_same_format and (written := cross(driver, standing)) is not None:
+        if (written := cross(driver, standing, formats)) is not None:
             await self._node.go_on(written)
         else:
             await self._start_anew(parts, standing, lambda: first_state(state))
+
+    async def _enter(self, parts: Parts, standing: Standing, learned: Learned) -> None:
+        """The same for a learner."""
+        state, draft = learned
+        has_founded = bool(parts.driver.participation.standing.founders)  # just now; the pieces may be gone then
+        if has_founded or draft is None or draft.taken is None or draft.taken.slot >= state.applied:
+            await self._start_anew(parts, standing, lambda: first_state(state))
+            return
+        standing = msgspec.structs.replace(standing, begins=state.applied)
+        formats = draft.format, state.application.format
+        await self._node.go_on(cross_as_learner(parts.driver, draft.taken, draft.runs, standing, formats), state)
 
     def _leave(self, parts: Parts, epoch: Epoch) -> Standing:
         """End what belongs to the old epoch. Returns what this node is in the new one."""
@@ -159,7 +187,7 @@ class Epochs(Service):
         parts.clients.tell_members(epoch.seats)
         parts.clients.give_up(f"the members have changed at node {node}; repeat the request, with the same seq")
         parts.driver.reads.give_up()
-        self._is_told = False
+        self._is_told = self._is_saving = False
         old = msgspec.structs.replace(participation.standing, rescue=epoch.rescue)
         return standing_in(epoch.number, epoch.seats, node, participation.identity, old, participation.place)
 
@@ -194,9 +222,12 @@ class Epochs(Service):
     def on_newer(self) -> None:
         """A peer is in a newer epoch."""
         self._is_told = True
+        self._look_sooner(SOON_S if self._node.inputs.driver.participation.takes_part else 0)
+
+    def _look_sooner(self, delay_s: float) -> None:
         if self._next is not None and self._next.active():
             self._next.cancel()
-            self._look_in(SOON_S if self._node.inputs.driver.participation.takes_part else 0)
+            self._look_in(delay_s)
 
     def _look_in(self, delay_s: float) -> None:
         if self.running:
@@ -214,8 +245,30 @@ class Epochs(Service):
             participation, tail = parts.driver.participation, parts.driver.tail
             asked = participation.standing, participation.identity, (tail.log, tail.last)
             found = self._in_thread(lambda: self._search(*asked)).addCallback(self._found, parts)
+            found.addCallback(self._write_pieces, parts)
             found.addErrback(lambda failure: log.failure("cannot see whether the members have changed", failure))
             found.addCallback(self._look_again)
+
+    def _write_pieces(self, _: object, parts: Parts) -> "Deferred[None] | None":
+        """The next ones of a learner's snapshot, if the disk has those before. It does not look meanwhile, so all that
+        were given out are written before a bridge."""
+        if self._is_saving or not self._has_more_pieces:
+            return None
+        self._is_saving = True
+        writes = parts.driver.writes
+
+        def write(pieces: list[SnapshotPiece]) -> None:
+            if not pieces or parts is not self._node.parts or parts.driver.participation.standing.founders:
+                self._is_saving = False
+                return
+            writes.add(*pieces)
+            writes.once_durable(on_saved)
+
+        def on_saved() -> None:
+            self._is_saving = False
+            self._look_sooner(0)
+
+        return self._in_thread(self.learner.next_pieces).addCallback(write)
 
     def _look_again(self, _: object) -> None:
         self._look_in(0 if self._is_told else SOON_S if self.learner.has_state else LOOK_S)
@@ -244,17 +297,18 @@ class Epochs(Service):
             if not standing.founders and (found is None or found.state is None):
                 learner.begin(seen, identity)
             return found
-        seal = learner.follow()
-        if seal is None:
+        if (ended := learner.follow(identity)) is None:
             return None
-        is_named = identity in [seat.identity for seat in seal.members]
-        return Found(Epoch(seal.epoch + 1, seal.members, learner.rescue), learner.take() if is_named else None)
+        seal, learned = ended
+        return Found(Epoch(seal.epoch + 1, seal.members, learner.rescue), learned=learned)
 
     def _found(self, found: Found | None, parts: Parts) -> None:
         if found is None or parts is not self._node.parts or self._node.inputs.is_stopped or not self.running:
             return
-        epoch, state, rest = found
-        if state is not None:
+        epoch, state, rest, learned = found
+        if learned is not None:
+            self._run(self._enter(parts, self._leave(self._pause(), epoch), learned))
+        elif state is not None:
             self.ended = _completed(parts.driver.tail, rest) if rest else ()
             self._run(self._start_anew(parts, self._leave(self._pause(), epoch), lambda: state))
         else:

@@ -1,27 +1,31 @@
 """A new node catches up without a vote: it fetches the state, and then follows the log as an archive does.
 
-It writes nothing and promises nothing. When it applies a seal that names it, it has the state with which the next epoch
-begins. Everything here blocks, and runs in one thread at a time.
+It promises nothing. When it applies a seal that names it, it has the state with which the next epoch begins. Shortly
+before, `paxosctl members` orders a snapshot: then only a bridge is left to write while clients wait.
+
+Everything here blocks, and runs in one thread at a time.
 """
 
 import time
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from twisted.logger import Logger
 
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.config.config import Shared
 from paxos_twisted.core.command import Seal, Seat
+from paxos_twisted.core.engine import DecidedRun
+from paxos_twisted.core.records import SnapshotPiece, SnapshotTaken
 from paxos_twisted.core.registry import ENGINES
 from paxos_twisted.core.replicated import Assembly, ReplicatedState, SnapshotError, replay
 from paxos_twisted.core.users import Users
 from paxos_twisted.formats import problem_of
+from paxos_twisted.limits import TAIL_BYTES_MAX
 from paxos_twisted.observe.node_api import LearnerStatus, NodeApi, NodeError, NodeStatus
-from paxos_twisted.replica.tail import Place
+from paxos_twisted.replica.tail import RUN_BYTES, Place
 from paxos_twisted.storage.archive import Passage, PassageError, open_passage
 from paxos_twisted.storage.backup import Backup, BackupError
-from paxos_twisted.storage.directory import FirstState, first_state
 from paxos_twisted.types import NO_NODE, NO_SLOT, NodeId
 
 FAILURES_MAX: Final = 3
@@ -30,7 +34,41 @@ FAILURES_MAX: Final = 3
 AGAIN_S: Final = 5.0
 """The whole state is fetched so often at most: it costs the member that gives it."""
 
+PIECES_AT_ONCE: Final = 16
+"""After so many pieces of its snapshot a learner looks what is new."""
+
 log = Logger()
+
+
+class Draft:
+    """A snapshot that does not count yet, and the commands behind it."""
+
+    def __init__(self, state: ReplicatedState) -> None:
+        self.format = state.application.format
+        self.taken: SnapshotTaken | None = None
+        """Once all pieces were given out."""
+        self.runs: list[DecidedRun] = []
+        self.runs_bytes = 0
+        self._picture = state.photograph()
+        self._pieces = 0
+
+    def next_pieces(self) -> list[SnapshotPiece]:
+        """Some more, to be written in this order."""
+        picture, pieces = self._picture, list[SnapshotPiece]()
+        while self.taken is None and len(pieces) < PIECES_AT_ONCE:
+            if (data := picture.next_piece()) is None:
+                self.taken = SnapshotTaken(picture.slot, self._pieces, picture.digest())
+            else:
+                pieces.append(SnapshotPiece(picture.slot, self._pieces, data))
+                self._pieces += 1
+        return pieces
+
+
+class Learned(NamedTuple):
+    """What a learner has behind the seal that names it."""
+
+    state: ReplicatedState
+    draft: Draft | None
 
 
 class Learner:
@@ -50,6 +88,10 @@ class Learner:
         """As it has heard of them last; for other threads, too."""
         self.is_stopped = False
         """Set by another thread."""
+        self.wants_snapshot = False
+        """Set by another thread."""
+        self.draft: Draft | None = None
+        """Of this state, in this epoch."""
         self.rescue = ""
         """Which rescue the cluster has come from."""
         self._node = node
@@ -106,13 +148,15 @@ class Learner:
         self._state, self._place, self.status = state, (head.log, head.slot), LearnerStatus(head.slot)
         log.info("this node has the state after slot {slot}, and follows without a vote", slot=head.slot)
 
-    def follow(self) -> Seal | None:
-        """Apply all that is new, or up to a seal, which is returned."""
+    def follow(self, identity: str) -> tuple[Seal, Learned | None] | None:
+        """Apply all that is new, or up to a seal, which is returned. If it names this data directory, the state is
+        given away with it."""
         state = self._state
         assert state is not None
         while not self.is_stopped and (passage := self._next()) is not None:
             for _, run in passage.runs:
                 replay(state, run.slot, run.count, run.body)
+                self._keep(run)
             self._place, self.status = passage.end, LearnerStatus(state.applied, passage.is_all)
             if (seal := state.seal) is not None:
                 if problem := problem_of(seal.format):
@@ -121,10 +165,28 @@ class Learner:
                 state.pass_seal(seal)
                 state.begin(seal.epoch + 1)
                 self._sources = list(self._apis_at(seal.members).values())
-                return seal
+                learned, self.draft = Learned(state, self.draft), None
+                if identity not in [seat.identity for seat in seal.members]:
+                    return seal, None
+                self._state = None
+                return seal, learned
             if passage.is_all:
                 break
         return None
+
+    def _keep(self, run: DecidedRun) -> None:
+        if (draft := self.draft) is not None:
+            draft.runs.append(run)
+            draft.runs_bytes += len(run.body) + RUN_BYTES
+            if draft.runs_bytes > TAIL_BYTES_MAX:
+                self.draft = None
+
+    def next_pieces(self) -> list[SnapshotPiece]:
+        """Some more of the snapshot that was ordered."""
+        if self.wants_snapshot and self._state is not None:
+            self.draft = Draft(self._state)
+            self.wants_snapshot = False
+        return [] if self.draft is None else self.draft.next_pieces()
 
     def _next(self) -> Passage | None:
         troubles = []
@@ -141,17 +203,11 @@ class Learner:
             self.forget("; ".join(troubles))
         return None
 
-    def take(self) -> FirstState:
-        """The state, for a log to begin with."""
-        state, self._state = self._state, None
-        assert state is not None
-        return first_state(state)
-
     def forget(self, trouble: str = "") -> None:
         """Give the state up."""
         if trouble and trouble != self.status.trouble:
             log.warn("this node cannot follow the cluster: {trouble}", trouble=trouble)
-        self._state, self.status = None, LearnerStatus(trouble=trouble)
+        self._state, self.draft, self.status = None, None, LearnerStatus(trouble=trouble)
 
 
 def passage_behind(api: NodeApi, place: Place, learner: NodeId = NO_NODE) -> Passage:

@@ -69,6 +69,7 @@ class Orders:
     Args:
         parts: the node's parts, or None while it is not running.
         learned: see `Guard`.
+        on_snapshot: one is ordered; a learner has its state elsewhere.
     """
 
     def __init__(
@@ -80,12 +81,14 @@ class Orders:
         happenings: Happenings,
         audit: Audit,
         learned: Callable[[], Users] = Users,
+        on_snapshot: Callable[[], None] = lambda: None,
     ) -> None:
         self._config = config
         self._clock = clock
         self._inputs = inputs
         self._parts = parts
         self._happenings = happenings
+        self._on_snapshot = on_snapshot
         self._watch: Watch | None = None
         self.guard = Guard(parts, audit, learned)
 
@@ -97,6 +100,7 @@ class Orders:
         """Take a snapshot now. It is durable when /status shows a slot at or above the one answered here."""
         driver = self._running(order).driver
         self._inputs.call(driver.snapshots.take_soon)
+        self._on_snapshot()
         return {"slot": driver.state.applied}
 
     def backup(self, order: dict[str, Any]) -> "Deferred[Reply]":

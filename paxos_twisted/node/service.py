@@ -32,6 +32,7 @@ from paxos_twisted.config.config import Config
 from paxos_twisted.core.command import Seal
 from paxos_twisted.core.engine import DiskState, LinkState, LogDamaged
 from paxos_twisted.core.events import Event
+from paxos_twisted.core.replicated import ReplicatedState
 from paxos_twisted.core.standing import Standing
 from paxos_twisted.identity import Identity, node_file
 from paxos_twisted.net.clients import operations_of
@@ -254,8 +255,8 @@ class NodeService(MultiService):
                     self.fail("the node cannot be made from its log", Failure())
         self._recovered.callback(None)
 
-    def _join(self, recovered: Recovered) -> None:
-        """The log has been read: make the node and let it take part."""
+    def _join(self, recovered: Recovered, learned: ReplicatedState | None = None) -> None:
+        """The log has been read: make the node and let it take part. `learned`: see `assemble`."""
         for finding in recovered.findings:
             log.warn("found in the log: {finding}", finding=finding)
         self.findings = list(recovered.findings)
@@ -264,6 +265,8 @@ class NodeService(MultiService):
             raise LogDamaged("the state that was just written cannot be read")
         if before is None and self._tune:
             tune_garbage_collection()
+        if learned is not None:
+            self.application = learned.application
         parts = assemble(
             config=self.config,
             node=self.node,
@@ -280,6 +283,7 @@ class NodeService(MultiService):
             on_link=self._on_link,
             extras=self._extras,
             before=before,
+            learned=learned,
         )
         parts.links.on_newer_epoch = self.epochs.on_newer
         self.parts = parts
@@ -290,6 +294,11 @@ class NodeService(MultiService):
             return
         parts.driver.tail.ended = self.epochs.ended
         self._listener.peers = parts.links
+        if parts.clients is not before.clients:
+            for stream in list(before.clients.streams):  # a learner has served none of them
+                stream.connection.finish()
+            self._listener.clients = parts.clients
+            self._attend(parts)
         if recovered.snapshot is not None and parts.clients.feeds is not None:
             parts.clients.feeds.on_installed()
         if self.store.is_full:
@@ -302,11 +311,15 @@ class NodeService(MultiService):
         if self._tune:
             self.reactor.callLater(COLLECT_S, gc.collect)
 
+    def _attend(self, parts: Parts) -> None:
+        """Clients come to the port of these parts."""
+        self.turn.before = parts.clients.take_in
+        self._handshakes.churn.is_free = parts.clients.log_in.is_operator
+
     def _begin(self, parts: Parts, recovered: Recovered) -> None:
         """The first parts of this process are there: listen, dial, and let time pass."""
-        self.turn.before = parts.clients.take_in
+        self._attend(parts)
         self.turn.after = self._after_turn
-        self._handshakes.churn.is_free = parts.clients.log_in.is_operator
         self.inputs.flush()  # applies what the log holds behind the snapshot
         if self.failure:
             return
@@ -326,8 +339,8 @@ class NodeService(MultiService):
 
     # From one epoch to the next: the inputs are stopped, see `paxos_twisted.node.epochs`
 
-    async def go_on(self, standing: Standing) -> None:
-        """Go on in the next epoch, once the bridge to it is durable."""
+    async def go_on(self, standing: Standing, learned: ReplicatedState | None = None) -> None:
+        """Go on in the next epoch, once the bridge to it is durable. A learner brings the state."""
         assert self.parts is not None
         driver = self.parts.driver
         self._last_write = driver.writes.last_no, Deferred()
@@ -335,7 +348,7 @@ class NodeService(MultiService):
         await self._last_write[1]
         if not (self.is_stopping or self.failure):
             self.config = _with_members(self._written, self.node, standing)
-            self._join(bridged(driver.participation.identity, self.store.durable_seq, standing))
+            self._join(bridged(driver.participation.identity, self.store.durable_seq, standing), learned)
 
     async def start_anew(self, standing: Standing, replace_log: "Callable[[], Deferred[None]]") -> None:
         """Close the log, have it replaced by one that says `standing`, and go on with that."""
@@ -544,8 +557,16 @@ class NodeService(MultiService):
         clock = cast(IReactorTime, self.reactor)
         where = self.config.node(self.node).http
         if where is not None:
-            events, learned = self.events.happenings, lambda: self.epochs.learner.users
-            orders = Orders(self.config, self.reactor, self.inputs, lambda: self.parts, events, self.audit, learned)
+            orders = Orders(
+                self.config,
+                self.reactor,
+                self.inputs,
+                lambda: self.parts,
+                self.events.happenings,
+                self.audit,
+                learned=lambda: self.epochs.learner.users,
+                on_snapshot=self.epochs.order_snapshot,
+            )
             site: Any = make_site(
                 clock,
                 registry=self.registry,

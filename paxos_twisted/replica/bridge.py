@@ -2,19 +2,24 @@
 
     on the disk    snapshot, log of the epoch   ── one write ──>   snapshot, commands up to the seal, empty log
 
-The state stays in memory, and the next snapshot is taken while clients are served.
+The state stays in memory, and the next snapshot is taken while clients are served. A learner has no snapshot:
+it writes the pieces of one beforehand, and they count only from this write on.
 """
+
+from collections.abc import Sequence
 
 import msgspec
 
-from paxos_twisted.core.engine import LinkState
-from paxos_twisted.core.records import Bridge
+from paxos_twisted.core.engine import DecidedRun, LinkState
+from paxos_twisted.core.records import Bridge, SnapshotTaken
 from paxos_twisted.core.standing import Standing
 from paxos_twisted.replica.driver import Driver
+from paxos_twisted.types import Slot
 
 
-def cross(driver: Driver, standing: Standing) -> Standing | None:
+def cross(driver: Driver, standing: Standing, formats: tuple[int, int] | None = None) -> Standing | None:
     """Write a bridge as the last write of a driver that gets no inputs any more, and whose state has passed the seal.
+    `formats`: before and behind the seal.
 
     Returns:
         What the disk says once that is durable. None: there is no bridge, and the whole state has to be written.
@@ -22,14 +27,29 @@ def cross(driver: Driver, standing: Standing) -> Standing | None:
     base, begins = driver.snapshots.base, driver.state.applied
     if base is None or base >= begins or (runs := driver.tail.since(base)) is None:
         return None
-    standing = msgspec.structs.replace(standing, begins=begins, place=standing.place or driver.participation.place)
-    driver.writes.add(Bridge(base, tuple((run.slot, run.count, run.body) for run in runs), standing))
+    return _write(driver, base, runs, msgspec.structs.replace(standing, begins=begins), formats)
+
+
+def cross_as_learner(
+    driver: Driver, taken: SnapshotTaken, runs: Sequence[DecidedRun], standing: Standing, formats: tuple[int, int]
+) -> Standing:
+    """The same for a driver that has written the pieces of `taken`, and has no other snapshot. `standing` says where
+    the epoch begins. Until this write a restart finds an empty data directory: so the state can found no cluster."""
+    driver.writes.add(taken)
+    return _write(driver, taken.slot, runs, standing, formats)
+
+
+def _write(
+    driver: Driver, base: Slot, runs: Sequence[DecidedRun], standing: Standing, formats: tuple[int, int] | None
+) -> Standing:
+    standing = msgspec.structs.replace(standing, place=standing.place or driver.participation.place)
+    driver.writes.add(Bridge(base, tuple((run.slot, run.count, run.body) for run in runs), standing, formats))
     driver.writes.submit((), 0)
     return standing
 
 
 def arrive(driver: Driver, before: Standing, now_ms: int) -> None:
-    """Let the first driver of an epoch begin at once. Nobody waits for new members: they have the state to write."""
+    """Let the first driver of an epoch begin at once. Nobody waits for new members: they hear of the seal later."""
     driver.on_tick(now_ms)
     participation = driver.participation
     if participation.takes_part and (driver.node, participation.identity) in before.founders:

@@ -98,6 +98,8 @@ class Recovered(msgspec.Struct, frozen=True, kw_only=True):
         Raises:
             SnapshotError: the snapshot does not decode, though its digest is right: it is of another version.
         """
+        if self.bridge is not None and self.bridge.formats is not None:
+            state.application.format, _ = self.bridge.formats
         if self.snapshot is not None:
             state.install(self.snapshot.slot, self.pieces, self.snapshot.digest)
         if self.bridge is not None:

@@ -362,6 +362,8 @@ class SqliteStore:
             execute(database.SET_META, ("standing", transaction.standing))
         if transaction.bridge is not None:
             execute(database.SET_META, ("bridge", transaction.bridge))
+        if transaction.about is not None:
+            execute(database.SET_META, ("about", transaction.about))
         if transaction.delete_rows:
             execute(database.DELETE_ROWS, (transaction.delete_rows,))
         if transaction.delete_pieces:

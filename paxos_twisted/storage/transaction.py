@@ -9,7 +9,7 @@ from typing import NamedTuple, get_args
 from paxos_twisted.core.records import Bridge, LogRecord, Record, SnapshotPiece, SnapshotTaken, Truncated
 from paxos_twisted.core.standing import Standing
 from paxos_twisted.storage.recovery import Recovered
-from paxos_twisted.storage.seal import Last, Seal
+from paxos_twisted.storage.seal import Last, Seal, seal_about
 from paxos_twisted.types import Slot
 
 LOG_RECORDS = frozenset(get_args(LogRecord))
@@ -29,6 +29,7 @@ class Transaction:
     """The rows of one commit, sealed."""
 
     __slots__ = (
+        "about",
         "bridge",
         "delete_pieces",
         "delete_rows",
@@ -53,6 +54,8 @@ class Transaction:
         self.standing: bytes | None = None
         self.bridge: bytes | None = None
         """Empty: it is needed no more."""
+        self.about: bytes | None = None
+        """Only with a bridge: the format changes."""
         self.delete_rows = 0
         """Delete the rows up to this number; 0: none."""
         self.delete_pieces: list[tuple[Slot, int]] = []
@@ -115,6 +118,7 @@ class Planner:
                     transaction.standing = self.seal.seal_standing(record)
                 elif type(record) is Bridge:
                     self._cross(transaction, record, seq)
+                    seal = self.seal.seal
                 else:
                     assert type(record) is Truncated
                     # A slot that no durable snapshot covers would be gone for ever.
@@ -158,6 +162,9 @@ class Planner:
     def _cross(self, transaction: Transaction, bridge: Bridge, seq: int) -> None:
         self._lowest = self._begins = bridge.standing.begins
         assert bridge.snapshot == self.snapshot < self._begins, f"no bridge from snapshot {self.snapshot}"
+        if bridge.formats is not None:
+            self.seal = Seal(*self.seal.about[1:], bridge.formats[1])
+            transaction.about = seal_about(self.seal.about)
         transaction.bridge = self.seal.seal_bridge(bridge)
         transaction.standing = self.seal.seal_standing(bridge.standing)
         transaction.delete_rows = seq
