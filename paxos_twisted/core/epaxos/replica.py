@@ -381,8 +381,11 @@ class EPaxos(Member):
         if len(index) > EPAXOS_KEYS_MAX:
             index.drop_all(self.grid.executed)
         self.voice.send(self.others, self.heartbeat())
+        self._see_if_caught_up()
+
+    def _see_if_caught_up(self) -> None:
         if not self._is_caught_up and self._has_majority():
-            self._is_caught_up = gossip.lag(self.failure_detector.connected()) <= BEHIND
+            self._is_caught_up = self.gossip.lag(self.failure_detector.connected()) <= BEHIND
 
     def _try_to_speak(self, silence: Silence) -> None:
         """End the silence, when all have executed whatever this replica may have been asked about."""
@@ -428,6 +431,8 @@ class EPaxos(Member):
     def _on_heartbeat_reply(self, reply: HeartbeatReply) -> None:
         self.watch.on_trip(reply.sender, self.now_ms - reply.stamp)
         self.on_sign_of_life(reply.sender)
+        self._see_if_caught_up()  # not only with the next heartbeat: when an epoch begins, clients wait for this
+        self._check_serving()
 
     def on_sign_of_life(self, node: NodeId) -> None:
         """`node` has answered."""

@@ -475,3 +475,10 @@ def test_random_histories(seed: int) -> None:
         cluster.step(accounts=accounts)
     cluster.heal()
     cluster.settle()
+
+
+def test_replicas_serve_as_soon_as_they_have_greeted_each_other() -> None:
+    """Not only with the next heartbeat: when an epoch begins, clients wait for it."""
+    cluster = MiniCluster(3)
+    cluster.deliver_all()
+    assert all(machine.engine and machine.engine.takes_commands for machine in cluster.machines.values())
