@@ -220,7 +220,8 @@ def _odd_hashes(known: Mapping[NodeId, NodeStatus]) -> set[str]:
     """Digests that differ from another one of the same slot."""
     digests: dict[int, set[str]] = {}
     for status in known.values():
-        digests.setdefault(status.state_hash.slot, set()).add(status.state_hash.digest)
+        if status.state_hash.digest:
+            digests.setdefault(status.state_hash.slot, set()).add(status.state_hash.digest)
     return {digest for of_slot in digests.values() if len(of_slot) > 1 for digest in of_slot}
 
 

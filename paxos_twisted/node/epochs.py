@@ -28,6 +28,7 @@ from paxos_twisted.core.command import Seal, Seat
 from paxos_twisted.core.records import SnapshotPiece, SnapshotTaken
 from paxos_twisted.core.standing import Standing, gone, standing_in
 from paxos_twisted.formats import problem_of
+from paxos_twisted.net.peers import LATER_S
 from paxos_twisted.net.reactor import DelayedCall
 from paxos_twisted.node.assemble import Parts
 from paxos_twisted.node.learner import Learned, Learner, passage_behind
@@ -90,6 +91,7 @@ class Epochs(Service):
         self.learner = Learner(node.node, node.config.shared, self._apis_at)
         self._is_told = False  # of a newer epoch, by a peer that may have no majority without this node
         self._is_saving = False  # pieces of the learner's snapshot are on their way to the disk
+        self._pauses: dict[Deferred[None], DelayedCall] = {}  # of learners that wait here, and when they end
         self._next: DelayedCall | None = None  # None while it looks
 
     def startService(self) -> None:
@@ -103,6 +105,30 @@ class Epochs(Service):
         self.learner.is_stopped = True
         if self._next is not None and self._next.active():
             self._next.cancel()
+        for pause, timer in list(self._pauses.items()):
+            timer.cancel()
+            self._end(pause)
+
+    def pause(self) -> "Deferred[None]":
+        """A learner makes its pause here, not at home: so it hears at once when the members have changed."""
+        pause: Deferred[None] = Deferred()
+        delay_s = LOOK_S if self._node.inputs.is_stopped else SOON_S
+        self._pauses[pause] = self._node.reactor.callLater(delay_s, self._end, pause)
+        return pause
+
+    def _end_pauses_in(self, delay_s: float) -> None:
+        for pause, timer in list(self._pauses.items()):
+            timer.cancel()
+            self._pauses[pause] = self._node.reactor.callLater(delay_s, self._end, pause)
+
+    def _end(self, pause: "Deferred[None]") -> None:
+        del self._pauses[pause]
+        pause.callback(None)
+
+    def on_entered(self, before: Standing, now: Standing) -> None:
+        """Tell the learners; a little later if a majority needs none of them, for their handshakes take time."""
+        are_needed = len({*before.founders} & {*now.founders}) <= len(now.founders) // 2
+        self._end_pauses_in(0 if are_needed else LATER_S)
 
     def learner_status(self) -> LearnerStatus | None:
         """For /status."""
@@ -146,6 +172,7 @@ class Epochs(Service):
         assert parts is not None
         hold_clients(parts, self._node.inputs)
         self._node.inputs.is_stopped = parts.clients.is_draining = True
+        self._end_pauses_in(LOOK_S)  # until the next epoch begins here they would be refused
         return parts
 
     def _run(self, steps: Coroutine[Any, Any, None]) -> None:
@@ -244,10 +271,11 @@ class Epochs(Service):
         else:
             participation, tail = parts.driver.participation, parts.driver.tail
             asked = participation.standing, participation.identity, (tail.log, tail.last)
-            found = self._in_thread(lambda: self._search(*asked)).addCallback(self._found, parts)
+            waits = not (is_told or self._has_more_pieces)
+            found = self._in_thread(lambda: self._search(*asked, waits=waits)).addCallback(self._found, parts)
             found.addCallback(self._write_pieces, parts)
             found.addErrback(lambda failure: log.failure("cannot see whether the members have changed", failure))
-            found.addCallback(self._look_again)
+            found.addCallback(self._look_again, self._node.reactor.seconds())
 
     def _write_pieces(self, _: object, parts: Parts) -> "Deferred[None] | None":
         """The next ones of a learner's snapshot, if the disk has those before. It does not look meanwhile, so all that
@@ -270,8 +298,9 @@ class Epochs(Service):
 
         return self._in_thread(self.learner.next_pieces).addCallback(write)
 
-    def _look_again(self, _: object) -> None:
-        self._look_in(0 if self._is_told else SOON_S if self.learner.has_state else LOOK_S)
+    def _look_again(self, _: object, begun_s: float) -> None:
+        rest_s = max(begun_s + SOON_S - self._node.reactor.seconds(), 0)
+        self._look_in(0 if self._is_told else rest_s if self.learner.has_state else LOOK_S)
 
     def _apis_at(self, seats: Sequence[Seat]) -> dict[NodeId, NodeApi]:
         """The pages of the other nodes: of those of the configuration, and of these."""
@@ -284,8 +313,9 @@ class Epochs(Service):
         apis = apis_of(node.config, PATIENCE_S, node.identity) | apis
         return {other: api for other, api in apis.items() if other != node.node}
 
-    def _search(self, standing: Standing, identity: str, place: Place) -> Found | None:
-        """In a thread: ask the others. A new node learns meanwhile. `place`: how far this node is in its own epoch."""
+    def _search(self, standing: Standing, identity: str, place: Place, *, waits: bool = False) -> Found | None:
+        """In a thread: ask the others. A new node learns meanwhile. `place`: how far this node is in its own epoch.
+        `waits`: see `Learner.follow`."""
         learner = self.learner
         if standing.founders:
             learner.forget()
@@ -297,7 +327,7 @@ class Epochs(Service):
             if not standing.founders and (found is None or found.state is None):
                 learner.begin(seen, identity)
             return found
-        if (ended := learner.follow(identity)) is None:
+        if (ended := learner.follow(identity, waits=waits)) is None:
             return None
         seal, learned = ended
         return Found(Epoch(seal.epoch + 1, seal.members, learner.rescue), learned=learned)

@@ -148,12 +148,12 @@ class Learner:
         self._state, self._place, self.status = state, (head.log, head.slot), LearnerStatus(head.slot)
         log.info("this node has the state after slot {slot}, and follows without a vote", slot=head.slot)
 
-    def follow(self, identity: str) -> tuple[Seal, Learned | None] | None:
+    def follow(self, identity: str, *, waits: bool) -> tuple[Seal, Learned | None] | None:
         """Apply all that is new, or up to a seal, which is returned. If it names this data directory, the state is
-        given away with it."""
+        given away with it. `waits`: if it has caught up, it makes a pause at the member that it asks."""
         state = self._state
         assert state is not None
-        while not self.is_stopped and (passage := self._next()) is not None:
+        while not self.is_stopped and (passage := self._next(waits and self.status.is_caught_up)) is not None:
             for _, run in passage.runs:
                 replay(state, run.slot, run.count, run.body)
                 self._keep(run)
@@ -164,7 +164,8 @@ class Learner:
                     return None
                 state.pass_seal(seal)
                 state.begin(seal.epoch + 1)
-                self._sources = list(self._apis_at(seal.members).values())
+                members = [seat.node for seat in seal.members]
+                self._sources = sorted(self._apis_at(seal.members).values(), key=lambda api: api.node not in members)
                 learned, self.draft = Learned(state, self.draft), None
                 if identity not in [seat.identity for seat in seal.members]:
                     return seal, None
@@ -188,11 +189,11 @@ class Learner:
             self.wants_snapshot = False
         return [] if self.draft is None else self.draft.next_pieces()
 
-    def _next(self) -> Passage | None:
+    def _next(self, waits: bool) -> Passage | None:
         troubles = []
         for api in self._sources:
             try:
-                passage = passage_behind(api, self._place, self._node)
+                passage = passage_behind(api, self._place, self._node, waits=waits)
             except (NodeError, PassageError) as error:
                 troubles.append(f"node {api.node}: {error}")
             else:
@@ -210,12 +211,12 @@ class Learner:
         self._state, self.draft, self.status = None, None, LearnerStatus(trouble=trouble)
 
 
-def passage_behind(api: NodeApi, place: Place, learner: NodeId = NO_NODE) -> Passage:
+def passage_behind(api: NodeApi, place: Place, learner: NodeId = NO_NODE, *, waits: bool = False) -> Passage:
     """What a node has applied behind a place, or the beginning of that. For a `learner` it keeps the rest.
 
     Raises:
         NodeError, PassageError: it does not tell.
     """
     log_name, slot = place
-    with api.long_order("archive", {"log": log_name, "slot": slot, "learner": learner}) as answer:
+    with api.long_order("archive", {"log": log_name, "slot": slot, "learner": learner, "wait": waits}) as answer:
         return open_passage(answer.read())

@@ -33,7 +33,7 @@ from paxos_twisted.net.faults import FaultLayer, format_rule, read_request
 from paxos_twisted.net.reactor import Clock
 from paxos_twisted.node.assemble import Parts
 from paxos_twisted.node.audit import Audit
-from paxos_twisted.node.epochs import hold_clients
+from paxos_twisted.node.epochs import Epochs, hold_clients
 from paxos_twisted.node.guard import RIGHTS, Guard
 from paxos_twisted.node.watch import Watch
 from paxos_twisted.observe.happenings import Happenings
@@ -69,7 +69,7 @@ class Orders:
     Args:
         parts: the node's parts, or None while it is not running.
         learned: see `Guard`.
-        on_snapshot: one is ordered; a learner has its state elsewhere.
+        epochs: knows of learners, and when the members change.
     """
 
     def __init__(
@@ -81,14 +81,14 @@ class Orders:
         happenings: Happenings,
         audit: Audit,
         learned: Callable[[], Users] = Users,
-        on_snapshot: Callable[[], None] = lambda: None,
+        epochs: Epochs | None = None,
     ) -> None:
         self._config = config
         self._clock = clock
         self._inputs = inputs
         self._parts = parts
         self._happenings = happenings
-        self._on_snapshot = on_snapshot
+        self._epochs = epochs
         self._watch: Watch | None = None
         self.guard = Guard(parts, audit, learned)
 
@@ -100,7 +100,8 @@ class Orders:
         """Take a snapshot now. It is durable when /status shows a slot at or above the one answered here."""
         driver = self._running(order).driver
         self._inputs.call(driver.snapshots.take_soon)
-        self._on_snapshot()
+        if self._epochs is not None:
+            self._epochs.order_snapshot()
         return {"slot": driver.state.applied}
 
     def backup(self, order: dict[str, Any]) -> "Deferred[Reply]":
@@ -150,9 +151,10 @@ class Orders:
             pieces = driver.tail.learners.give_state(learner, picture.slot, pieces)
         return Reply(200, "application/octet-stream", Stream(self._clock, pieces))
 
-    def archive(self, order: dict[str, Any]) -> Reply:
+    def archive(self, order: dict[str, Any]) -> "Reply | Deferred[Reply]":
         """What was applied behind a slot: {"log": as the backup says, "slot": …}. See `paxos_twisted.storage.archive`.
-        For {"learner": an id} the rest is kept.
+        For {"learner": an id} the rest is kept. With {"wait": true} the answer comes a little later, or as soon as the
+        members have changed.
 
         Raises:
             Refusal: this node does not have it any more (410), or is not ready.
@@ -161,7 +163,12 @@ class Orders:
         log_name, slot = order.pop("log", None), order.pop("slot", None)
         if not isinstance(log_name, str) or type(slot) is not int:
             raise ValueError("this order takes log and slot")
-        learner = _learner_of(order)
+        learner, waits, parts = _learner_of(order), order.pop("wait", False) is True, self._parts()
+        if waits and self._epochs is not None and parts is not None and log_name == parts.driver.tail.log:
+            return self._epochs.pause().addCallback(lambda _: self._passage(order, log_name, slot, learner))
+        return self._passage(order, log_name, slot, learner)
+
+    def _passage(self, order: dict[str, Any], log_name: str, slot: int, learner: NodeId) -> Reply:
         driver = self._running(order).driver
         behind = driver.tail.behind(log_name, Slot(slot), learner)
         if driver.lack and (behind is None or behind.is_all):  # others may have more

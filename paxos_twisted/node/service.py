@@ -46,7 +46,7 @@ from paxos_twisted.net.transport import Sockets
 from paxos_twisted.net.turn import Turn
 from paxos_twisted.node.assemble import Parts, assemble, message_type
 from paxos_twisted.node.audit import Audit
-from paxos_twisted.node.epochs import Epochs
+from paxos_twisted.node.epochs import Epochs, hold_clients
 from paxos_twisted.node.extras import NO_EXTRAS, Extras
 from paxos_twisted.node.front_door import FrontDoor
 from paxos_twisted.node.live import Live
@@ -299,6 +299,8 @@ class NodeService(MultiService):
                 stream.connection.finish()
             self._listener.clients = parts.clients
             self._attend(parts)
+            hold_clients(before._replace(clients=parts.clients), self.inputs)
+        self.epochs.on_entered(before.driver.participation.standing, recovered.standing)
         if recovered.snapshot is not None and parts.clients.feeds is not None:
             parts.clients.feeds.on_installed()
         if self.store.is_full:
@@ -531,7 +533,7 @@ class NodeService(MultiService):
         parts = self.parts
         if parts is None:
             return {"cluster": self.config.shared.cluster, "node": self.node, "pid": os.getpid(), "ready": False}
-        return parts.hasher.get().addCallback(
+        return parts.hasher.get(may_begin=not parts.clients.arrivals.is_held).addCallback(
             lambda state_hash: status(
                 config=self.config,
                 uptime_s=self.reactor.seconds() - self._started,
@@ -565,7 +567,7 @@ class NodeService(MultiService):
                 self.events.happenings,
                 self.audit,
                 learned=lambda: self.epochs.learner.users,
-                on_snapshot=self.epochs.order_snapshot,
+                epochs=self.epochs,
             )
             site: Any = make_site(
                 clock,

@@ -167,6 +167,8 @@ def _same_state(known: Mapping[NodeId, NodeStatus]) -> Check:
     name = "same state"
     digests: dict[int, dict[str, list[NodeId]]] = {}
     for node, status in known.items():
+        if not status.state_hash.digest:
+            return Check(name, Verdict.UNKNOWN, f"node {node} has no hash yet")
         digests.setdefault(status.state_hash.slot, {}).setdefault(status.state_hash.digest, []).append(node)
     for slot, holders in digests.items():
         if len(holders) > 1:

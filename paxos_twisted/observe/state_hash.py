@@ -42,12 +42,13 @@ class StateHasher:
         self._waiting: list[Deferred[StateHash]] = []
         self._is_stopped = False
 
-    def get(self) -> Deferred[StateHash]:
+    def get(self, *, may_begin: bool = True) -> Deferred[StateHash]:
         """The digest of the state as it is now; or as it was a little before, if that was very recently, or if a new
-        one takes long."""
+        one takes long, or if none `may_begin` because clients wait for the node."""
         newest = self._newest
         is_fresh = newest.digest and newest.slot == self._state.applied
-        if self._is_stopped or is_fresh or (newest.digest and self._clock.seconds() < self._rest_until):
+        rests = newest.digest and self._clock.seconds() < self._rest_until
+        if self._is_stopped or is_fresh or rests or not may_begin:
             return succeed(newest)
         deferred: Deferred[StateHash] = Deferred()
         self._waiting.append(deferred)

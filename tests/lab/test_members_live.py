@@ -18,6 +18,7 @@ from paxos_twisted.lab.local.cluster import LocalCluster
 from paxos_twisted.lab.local.ports import free_ports
 from paxos_twisted.lab.world import ClusterError
 from paxos_twisted.observe.node_api import NodeApi, NodeError, NodeRefused, NodeStatus, all_statuses, apis_of
+from paxos_twisted.storage.directory import DATABASE, place_of
 from paxos_twisted.types import NodeId
 
 pytestmark = pytest.mark.integration
@@ -69,7 +70,10 @@ def test_a_new_node_learns_first_and_a_removed_one_sends_clients_on(tmp_path: Pa
             ann_at(THREE).order("audit", {})
         change("token", key=digest_of("ann:1"), ends_ms=1 << 50)
 
+        file = cluster.config.node(THREE).data_dir / DATABASE
+        place = place_of(file)
         upkeep.join(cluster)
+        assert place_of(file) == place, "it has written its state before the seal, and no new log behind it"
         cluster.restart(ONE)
         cluster.wait_ready()
         after = since_ms()

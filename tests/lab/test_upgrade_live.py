@@ -8,6 +8,7 @@ from cluster_tools import run, succeed
 from paxos_twisted import __version__
 from paxos_twisted.lab.local.cluster import LocalCluster
 from paxos_twisted.observe.node_api import NodeStatus
+from paxos_twisted.storage.directory import DATABASE, place_of
 from paxos_twisted.types import NodeId
 
 NEXT = str(Path(__file__).parent / "next_version")
@@ -37,7 +38,9 @@ def test_what_is_new_begins_when_all_nodes_know_it(tmp_path: Path, monkeypatch: 
         restart("", 2)  # one can go back
         restart(NEXT, 2, 3)
         deposit(300)
+        places = {place_of(node.data_dir / DATABASE) for node in cluster.config.nodes}
         succeed("paxosctl", "members", "upgrade", env=env)
+        assert places & {place_of(node.data_dir / DATABASE) for node in cluster.config.nodes}, "no bridge was crossed"
         deposit(401)
         assert {seen.format for seen in cluster.statuses().values() if isinstance(seen, NodeStatus)} == {5}
         restart(NEXT, 1, 2)  # from the new records

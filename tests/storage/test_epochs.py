@@ -6,19 +6,21 @@ from contextlib import closing
 from pathlib import Path
 from unittest.mock import Mock
 
+import msgspec
 import pytest
 from stores import NODE, new_store, recovered_from, snapshot, taken, voted
 from stores import PIECES as ROWS
 
-from paxos_twisted.core.command import Seat
+from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp, BankResult
+from paxos_twisted.core.command import Command, Seal, Seat
 from paxos_twisted.core.records import Bridge, Promised, SnapshotTaken
-from paxos_twisted.core.replicated import digest_of
+from paxos_twisted.core.replicated import ReplicatedState, digest_of
 from paxos_twisted.core.standing import Standing, standing_in
-from paxos_twisted.formats import OLDEST
+from paxos_twisted.formats import NEWEST, OLDEST
 from paxos_twisted.storage import database, directory
 from paxos_twisted.storage.directory import FirstState, create, enter_epoch, place_of, standing_of
 from paxos_twisted.storage.sqlite_store import SqliteStore
-from paxos_twisted.types import NodeId, Slot
+from paxos_twisted.types import NO_SLOT, ClientId, NodeId, Slot
 
 TWO = NodeId(2)
 PIECES = [b"\x90"]
@@ -132,6 +134,45 @@ def test_the_first_snapshot_of_the_epoch_replaces_the_bridge(tmp_path: Path) -> 
     store.close()
     found = recovered_from(tmp_path)
     assert (found.newest, found.bridge, found.findings) == (taken(19), None, [])
+
+
+def test_what_a_learner_has_written_counts_only_with_its_bridge(tmp_path: Path) -> None:
+    """Otherwise it could found a cluster with other new nodes, and begin with another state than they."""
+    *pieces, whole = snapshot(9)
+    store = new_store(tmp_path / "live")
+    store.write(*pieces)
+    shutil.copytree(tmp_path / "live", tmp_path / "crashed")
+    store.write(whole, BRIDGE)
+    store.close()
+    before, after = recovered_from(tmp_path / "crashed"), recovered_from(tmp_path / "live")
+    assert (before.snapshot, before.floor, before.findings, before.standing.epoch) == (None, NO_SLOT, [], 0)
+    assert (after.snapshot, after.pieces, after.bridge, after.standing) == (whole, list(ROWS), BRIDGE, BRIDGE.standing)
+
+
+def test_a_bridge_into_another_format_is_applied_in_the_old_one(tmp_path: Path) -> None:
+    formats = []
+
+    class Watched(Bank):
+        def apply(self, op: BankOp, client: int) -> BankResult:
+            formats.append(self.format)
+            return super().apply(op, client)
+
+    commands = Command(ClientId(5), Slot(0), 1, 1, BankOp(DEPOSIT, 7, 1)), Seal(0, SEATS, Slot(1), NEWEST)
+    runs = ((Slot(0), 2, b"".join(map(msgspec.msgpack.encode, commands))),)
+    create(tmp_path, "demo", TWO, FirstState(SnapshotTaken(NO_SLOT, 0, ""), (), OLDEST))
+    store = opened(tmp_path)
+    store.open()
+    store.submit(1, [Bridge(NO_SLOT, runs, Standing(epoch=1, begins=Slot(1)), (OLDEST, NEWEST))])
+    store.close()
+    assert store.join(60)
+    state = ReplicatedState(Watched(), 1000)
+    state.application.format, _ = directory.told_by(tmp_path)
+    assert state.application.format == NEWEST
+    store = opened(tmp_path)
+    store.open().fill(state)
+    store.close()
+    assert store.join(60)
+    assert (formats, state.application.format, state.applied, state.epoch) == ([OLDEST], NEWEST, 1, 1)
 
 
 def test_without_its_bridge_a_snapshot_of_the_epoch_before_is_not_used(tmp_path: Path) -> None:
