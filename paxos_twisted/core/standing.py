@@ -2,6 +2,7 @@
 other of that. The rules are in `paxos_twisted.replica.participation`. [rule 53]
 """
 
+from collections.abc import Collection
 from typing import Annotated
 
 import msgspec
@@ -82,6 +83,12 @@ def standing_in(
         seats=seats,
         rescue=old.rescue,
     )
+
+
+def has_taken_over(members: Collection[str], arrived: Collection[str]) -> bool:
+    """Whether a majority of these data directories is among those that have arrived in their epoch. Until then the
+    nodes that have left may be the only ones with the state. [rule 38]"""
+    return sum(identity in arrived for identity in members) > len(members) // 2
 
 
 def gone(node: NodeId, epoch: int, seats: tuple[Seat, ...]) -> str:

@@ -9,6 +9,7 @@ from rich.console import Console
 from rich.table import Table
 
 from paxos_twisted.config.config import Config
+from paxos_twisted.core.standing import has_taken_over
 from paxos_twisted.ctl.command_line import (
     EXIT_CODES,
     EXIT_OK,
@@ -200,6 +201,7 @@ def _set(settings: Settings, config: Config, statuses: Statuses, wait: float, no
     # Who has forgotten something gets the state anew in the next epoch, also if it keeps its data directory.
     shut_out = {node for node in nodes if _is_shut_out(statuses.get(node), newest)}
     if wanted == newest.members and not shut_out:
+        _wait_for_majority(settings, config, newest, time.monotonic() + wait)
         click.echo("nothing to do: these are the members", err=True)
         return
     up = [node for node in nodes if isinstance(statuses.get(node), NodeStatus)]
@@ -215,6 +217,23 @@ def _set(settings: Settings, config: Config, statuses: Statuses, wait: float, no
     _wait_for_learners({node: apis[node] for node in up if node not in staying}, deadline)
     _take_snapshots({node: apis[node] for node in up}, deadline)
     _change(config, settings, newest, wanted, len(up), deadline, newest.format)
+
+
+def _wait_for_majority(settings: Settings, config: Config, newest: NodeStatus, deadline: float) -> None:
+    """The command may be a repetition, and the change be known only to nodes that have left."""
+    apis = {NodeId(member.node): settings.api(config, member) for member in newest.members}
+    while newest.epoch:
+        seen = [status for status in all_statuses(apis).values() if isinstance(status, NodeStatus)]
+        arrived = [status.identity for status in seen if status.epoch >= newest.epoch]
+        if has_taken_over([member.identity for member in newest.members], arrived):
+            return
+        if time.monotonic() >= deadline:
+            fail(
+                "these are the members, but no majority of them says that it has the state: do not stop or erase "
+                "nodes that have left. Start the members, and type it again",
+                EXIT_UNKNOWN,
+            )
+        time.sleep(LOOK_S)
 
 
 def _is_shut_out(status: NodeStatus | NodeError | None, newest: NodeStatus) -> bool:

@@ -13,6 +13,7 @@ from click.testing import CliRunner, Result
 from rich.console import Console
 from statuses import DEAD, Statuses, cluster, status
 
+from paxos_twisted.config.config import load
 from paxos_twisted.ctl import main, member_commands
 from paxos_twisted.ctl.program import Program
 from paxos_twisted.observe.node_api import DiskStatus, MemberStatus
@@ -120,6 +121,20 @@ def test_members_of_two_clusters_are_never_joined(config: Path, monkeypatch: pyt
     monkeypatch.setattr(member_commands, "all_statuses", lambda apis: statuses)
     done = CliRunner().invoke(main.cli, ["members", "set", "--config", str(config)])
     assert (done.exit_code, done.stderr.partition(":")[0]) == (1, "two clusters serve clients")
+
+
+@pytest.mark.parametrize(("arrived", "code", "text"), [(0, 4, "do not stop or erase"), (1, 0, "nothing to do")])
+def test_a_repeated_change_is_not_done_while_only_those_that_leave_have_the_state(
+    config: Path, monkeypatch: pytest.MonkeyPatch, arrived: int, code: int, text: str
+) -> None:
+    stays = load(config).node(NodeId(1))
+    members = [MemberStatus(1, str(stays.address), str(stays.http), "a")]
+    statuses = cluster(
+        n1=status(1, epoch=arrived, identity="a", members=members), n2=status(2, epoch=1, members=members)
+    )
+    monkeypatch.setattr(member_commands, "all_statuses", lambda apis: statuses)
+    done = CliRunner().invoke(main.cli, ["members", "remove", "2", "3", "--wait", "1ms", "--config", str(config)])
+    assert (done.exit_code, text in done.stderr) == (code, True), done.stderr
 
 
 def test_of_two_operators_the_one_who_loses_is_told(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:

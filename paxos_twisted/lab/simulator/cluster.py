@@ -19,7 +19,7 @@ from paxos_twisted.check.history import History
 from paxos_twisted.core.command import Command, Seal, Seat, UserChange
 from paxos_twisted.core.engine import Engine
 from paxos_twisted.core.records import Bridge, Record
-from paxos_twisted.core.standing import Standing
+from paxos_twisted.core.standing import Standing, has_taken_over
 from paxos_twisted.core.table import Parts
 from paxos_twisted.identity import USER, Who
 from paxos_twisted.lab.simulator.applications import NEXT, Habits, Workload
@@ -118,6 +118,9 @@ class Cluster:
         """(client number, node): packets between them are lost."""
         self.seals: list[Seal] = []
         """What has ended each epoch."""
+        self.wishes: list[Sequence[NodeId]] = []
+        """The members that were asked for in the newest epoch: each of these may still be decided."""
+        self._arrived: set[str] = set()  # the data directories that have got to the newest epoch
         self.stops: list[tuple[NodeId, str]] = []
         """Processes that ended themselves, and why."""
         self.allowed_stops: set[NodeId] = set()
@@ -504,6 +507,7 @@ class Cluster:
             self.scheduler.after(200, ask)
 
         self.note(lambda: f"the members shall be {seats!r}")
+        self.wishes.append(members)
         ask()
 
     def change_version(self, node: NodeId, version: int) -> None:
@@ -546,6 +550,7 @@ class Cluster:
             members = [seat.node for seat in seal.members]
             after = self.subject.invariants(members, self.model, self.workload.application(), self.settings)
             after.go_on(self.invariants)
+            self.wishes, self._arrived = [], set()
             self.epochs.append(after)
             self.invariants = after
             self.seals.append(seal)
@@ -560,11 +565,19 @@ class Cluster:
     def entered(self, node: NodeId, standing: Standing, slot: Slot) -> None:
         """The disk of a node is in another epoch, and has the state after this slot."""
         self.note(lambda: f"node {node} enters epoch {standing.epoch}")
+        if standing.epoch == len(self.seals):
+            self._arrived.add(self.disk(node).identity)
         if standing.is_member:
             if node not in self.epochs[standing.epoch].nodes:
                 raise Violation(f"AGR: node {node} takes part in epoch {standing.epoch}, whose seal does not name it")
             self.epochs[standing.epoch].view(node).snapshot = slot
             self.banned.discard(node)
+
+    def is_changing(self) -> bool:
+        """Whether the members have changed, and `paxosctl members` would not yet say that it is done."""
+        if not self.seals:
+            return False
+        return not has_taken_over([seat.identity for seat in self.seals[-1].members], self._arrived)
 
     def ahead_of(self, machine: SimNode) -> SimNode | None:
         """The running node in the newest epoch that `machine` can ask, if that is newer than its own."""

@@ -377,16 +377,30 @@ class Nemesis:
         cluster, node = self.cluster, self._damageable()
         if self._scheduler.now_ms >= self.until_ms:
             return
+        if not self._can_lose(node):
+            self._scheduler.after(20, lambda: self._forget(damage))
+            return
         if node not in cluster.banned:
-            healthy = [other for other in cluster.ids if other not in self._damaged]
-            engines = {other: engine for other in healthy if (engine := cluster.nodes[other].engine) is not None}
-            have_begun = all(cluster.disk(other).standing().is_member for other in healthy)
-            are_up = len(engines) == len(healthy)
-            if node == self._rotten or not (have_begun and are_up and cluster.subject.can_lose(engines, node)):
-                self._scheduler.after(20, lambda: self._forget(damage))
-                return
             self._damage(node)
         damage(node)
+
+    def _can_lose(self, node: NodeId) -> bool:
+        """Whether the members can go on without this disk, and so can those that may be the next ones."""
+        cluster = self.cluster
+        if cluster.is_changing():  # whoever has left may have the only state [rule 38]
+            return False
+        if node in cluster.banned:
+            return True
+        for members in cluster.wishes:
+            kept = set(members) - cluster.banned - {self._rotten}
+            if node in kept and len(kept) - 1 <= len(members) // 2:
+                return False
+        healthy = [other for other in cluster.members if other not in self._damaged]
+        engines = {other: engine for other in healthy if (engine := cluster.nodes[other].engine) is not None}
+        standings = [cluster.disk(other).standing() for other in healthy]
+        have_begun = all(one.is_member and one.epoch == len(cluster.seals) for one in standings)
+        are_up = len(engines) == len(healthy)
+        return node != self._rotten and have_begun and are_up and cluster.subject.can_lose(engines, node)
 
     def _lost_disk(self) -> None:
         def lose(node: NodeId) -> None:

@@ -10,6 +10,7 @@ from paxos_twisted.core.command import Seal
 from paxos_twisted.core.epaxos import interference
 from paxos_twisted.core.replicated import ReplicatedState
 from paxos_twisted.core.standing import Standing, standing_in
+from paxos_twisted.lab.simulator import cluster as whole
 from paxos_twisted.lab.simulator import node as simulated
 from paxos_twisted.lab.simulator.disk import SimDisk
 from paxos_twisted.lab.simulator.mutation import mutant
@@ -174,11 +175,23 @@ def _sessions_end_with_epoch(put: Any) -> None:
 
 @mutant(
     "leaves-at-once",
+    "A node that has left is erased only when a majority of the new members has the state.",
+    scenario="leavers-erased-multipaxos",
+    harm="The only disks with the last commands are erased. Clients were answered for them. The new member waits for "
+    "ever.",
+)
+def _leaves_at_once(put: Any) -> None:
+    """New members get the state from the old ones. Here those are erased as soon as the change is decided."""
+    put(whole, "has_taken_over", lambda members, arrived: True)
+
+
+@mutant(
+    "leaver-keeps-nothing",
     "A node that leaves keeps the state for the next members.",
     scenario="members-change-multipaxos",
     harm="The new members begin without the old state, and decide the first slots a second time.",
 )
-def _leaves_at_once(put: Any) -> None:
+def _leaver_keeps_nothing(put: Any) -> None:
     """New members get the state from the old ones. Here a node that leaves throws its state away at once."""
     _without_bridges(put)
     enter = SimDisk.enter_epoch

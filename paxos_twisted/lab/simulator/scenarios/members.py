@@ -51,6 +51,24 @@ def members_change_under_faults(stage: Stage) -> None:
     stage.tell(f"the members have changed {len(cluster.seals)} times")
 
 
+def leavers_are_erased(stage: Stage) -> None:
+    """Two of three members leave while the third is cut off. They are erased as soon as the operator may."""
+    cluster = stage.make(3)
+    cluster.add_clients(3, PIPELINED)
+    *leavers, stays = cluster.ids
+    stage.progress(cluster, 5)
+    cluster.isolate(stays)
+    stage.progress(cluster, 10)
+    cluster.set_members([stays])
+    cluster.run_until(lambda: bool(cluster.seals), cluster.liveness_ms(), "the change is decided")
+    cluster.scheduler.after(300, lambda: cluster.rejoin(stays))
+    cluster.run_until(lambda: not cluster.is_changing(), cluster.liveness_ms(), "the operator is told that it is done")
+    for node in leavers:
+        cluster.lose_disk(node)
+    cluster.run(300)
+    cluster.finish()
+
+
 def versions_change_under_faults(stage: Stage) -> None:
     """Machines get the next version, whose bank counts otherwise, and go back. Then what is new is switched on, and at
     that very moment one of them goes back once more."""
@@ -145,5 +163,6 @@ def same_id_other_disk(stage: Stage) -> None:
 for engine in ("multipaxos", "epaxos", "primary-backup"):
     scenario(33, f"lost-disk-replaced-{engine}", "AGR, DUR", engine=engine)(a_lost_disk_is_replaced)
     scenario(34, f"members-change-{engine}", "AGR, DUR", engine=engine)(members_change_under_faults)
+    scenario(35, f"leavers-erased-{engine}", "DUR, LIV", engine=engine)(leavers_are_erased)
     scenario(34, f"versions-change-{engine}", "AGR, DUR, EQ", engine=engine)(versions_change_under_faults)
     scenario(34, f"a-life-{engine}", "AGR, DUR, EQ", engine=engine)(a_life)
