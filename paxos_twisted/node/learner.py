@@ -25,7 +25,7 @@ from paxos_twisted.limits import TAIL_BYTES_MAX
 from paxos_twisted.observe.node_api import LearnerStatus, NodeApi, NodeError, NodeStatus
 from paxos_twisted.replica.tail import RUN_BYTES, Place
 from paxos_twisted.storage.archive import Passage, PassageError, open_passage
-from paxos_twisted.storage.backup import Backup, BackupError
+from paxos_twisted.storage.backup import Backup, BackupError, Head
 from paxos_twisted.types import NO_NODE, NO_SLOT, NodeId
 
 FAILURES_MAX: Final = 3
@@ -127,14 +127,17 @@ class Learner:
             self.forget(f"node {source.node} cannot give its state: {error}")
         self._fetched_s = time.monotonic()
 
+    def _empty_state(self, head: Head) -> ReplicatedState:
+        application = APPLICATIONS[head.application].state_machine()
+        application.format = head.format
+        is_ordered = ENGINES[head.engine].is_ordered
+        return ReplicatedState(application, head.session_expiry, is_ordered=is_ordered, state_mib=head.state_mib)
+
     def _install(self, backup: Backup) -> None:
         head, shared = backup.head, self._shared
         if (head.engine, head.application) != (shared.engine, shared.application):
             raise BackupError(f"it runs {head.engine} and {head.application}")
-        application = APPLICATIONS[head.application].state_machine()
-        application.format = head.format
-        is_ordered = ENGINES[head.engine].is_ordered
-        state = ReplicatedState(application, head.session_expiry, is_ordered=is_ordered, state_mib=head.state_mib)
+        state = self._empty_state(head)
         state.is_awaited = lambda client: False  # nobody: reads are not executed
         assembly = Assembly(state, head.slot)
         for piece in backup:

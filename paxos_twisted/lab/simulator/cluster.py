@@ -19,6 +19,8 @@ from paxos_twisted.check.history import History
 from paxos_twisted.core.command import Command, Seal, Seat, UserChange
 from paxos_twisted.core.engine import Engine
 from paxos_twisted.core.records import Bridge, Record
+from paxos_twisted.core.registry import ENGINES
+from paxos_twisted.core.replicated import ReplicatedState
 from paxos_twisted.core.standing import Standing, has_taken_over
 from paxos_twisted.core.table import Parts
 from paxos_twisted.identity import USER, Who
@@ -149,6 +151,13 @@ class Cluster:
         application = self.workload.application()
         command = msgspec.msgpack.decode(raw, type=Command[application.op_type])  # type: ignore[name-defined]
         return msgspec.msgpack.encode(msgspec.structs.replace(command, op=application.stamp(command.op, 0)))
+
+    def empty_state(self, format_no: int) -> ReplicatedState:
+        """One that nobody watches."""
+        application = self.workload.application(format_no)
+        application.format = format_no
+        is_ordered = ENGINES[self.subject.name].is_ordered
+        return ReplicatedState(application, self.session_expiry, is_ordered=is_ordered, limits=self.limits)
 
     def start(self) -> None:
         """All nodes start within a few milliseconds."""
@@ -568,8 +577,9 @@ class Cluster:
         if standing.epoch == len(self.seals):
             self._arrived.add(self.disk(node).identity)
         if standing.is_member:
-            if node not in self.epochs[standing.epoch].nodes:
-                raise Violation(f"AGR: node {node} takes part in epoch {standing.epoch}, whose seal does not name it")
+            seats = self.seals[standing.epoch - 1].members if standing.epoch else ()
+            if (node, self.disk(node).identity) not in [(seat.node, seat.identity) for seat in seats]:
+                raise Violation(f"AGR: node {node} takes part in epoch {standing.epoch}, and no seal has let it in")
             self.epochs[standing.epoch].view(node).snapshot = slot
             self.banned.discard(node)
 
@@ -579,15 +589,16 @@ class Cluster:
             return False
         return not has_taken_over([seat.identity for seat in self.seals[-1].members], self._arrived)
 
+    def can_ask(self, machine: SimNode, other: SimNode) -> bool:
+        """Whether the admin port of another node answers `machine`."""
+        if other is machine or other.driver is None or other.is_frozen:
+            return False
+        return not (self.network.is_cut(other.node, machine.node) or self.network.is_cut(machine.node, other.node))
+
     def ahead_of(self, machine: SimNode) -> SimNode | None:
         """The running node in the newest epoch that `machine` can ask, if that is newer than its own."""
         reachable = [
-            other
-            for other in self.nodes.values()
-            if other.driver is not None
-            and not other.is_frozen
-            and other.epoch > machine.epoch
-            and not (self.network.is_cut(other.node, machine.node) or self.network.is_cut(machine.node, other.node))
+            other for other in self.nodes.values() if other.epoch > machine.epoch and self.can_ask(machine, other)
         ]
         return max(reachable, key=lambda other: other.epoch, default=None)
 

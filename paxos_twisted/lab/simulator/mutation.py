@@ -91,7 +91,7 @@ def applied(one: Mutant) -> Iterator[None]:
 
 def plan_for(one: Mutant, seed: int) -> Plan:
     """The seed's own plan, with more of what this mutant is sensitive to."""
-    plan = draw_plan(seed, one.world)
+    plan = msgspec.structs.replace(draw_plan(seed, one.world), has_life=False)
     if one.stress == "rot":
         return msgspec.structs.replace(plan, mix=Mix(rot=4.0), pause_ms=120)
     if one.stress == "snapshots":

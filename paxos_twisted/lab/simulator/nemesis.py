@@ -3,9 +3,12 @@
 import random
 from collections.abc import Callable
 from functools import partial
+from io import BytesIO
+from itertools import islice
 
 import msgspec
 
+from paxos_twisted.core.replicated import pieces_of
 from paxos_twisted.formats import NEWEST
 from paxos_twisted.lab.simulator.applications import NEXT
 from paxos_twisted.lab.simulator.cluster import Cluster
@@ -13,6 +16,7 @@ from paxos_twisted.lab.simulator.disk import AMPLE, Image
 from paxos_twisted.lab.simulator.invariants import Violation
 from paxos_twisted.limits import DISK_RESERVE_BYTES, ORDERS_ROOM_BYTES
 from paxos_twisted.net.faults import Rule
+from paxos_twisted.storage.backup import Backup
 from paxos_twisted.types import NodeId
 
 
@@ -55,16 +59,16 @@ class Mix(msgspec.Struct, frozen=True, kw_only=True):
     """A node whose disk was lost is let in again; another one is sent away, or comes back."""
     versions: float = 0.0
     """A machine gets the next version, or goes back. When all members run it, what is new is switched on."""
+    backups: float = 0.0
+    """A backup is read slowly while the cluster goes on, restored elsewhere, and compared."""
 
     def drawn(self, rng: random.Random, own: random.Random) -> "Mix":
         """A mix in which each fault is switched on or off, so that runs differ in kind and not only in order.
 
         The last ones are drawn from a source of their `own`: whatever else a seed means does not depend on them.
         """
-        sources = {
-            name: own if name in ("old_disk", "foreign_disk", "swapped_disks", "members", "versions") else rng
-            for name in self.__struct_fields__
-        }
+        last = "old_disk", "foreign_disk", "swapped_disks", "members", "versions", "backups"
+        sources = {name: own if name in last else rng for name in self.__struct_fields__}
         return msgspec.structs.replace(
             self,
             **{
@@ -72,6 +76,10 @@ class Mix(msgspec.Struct, frozen=True, kw_only=True):
                 for name, source in sources.items()
             },
         )
+
+
+LIFE = Mix(**dict.fromkeys(Mix.__struct_fields__, 0.0) | {"members": 1.0, "versions": 4.0, "backups": 1.0})
+"""What operators do in the course of years."""
 
 
 class Nemesis:
@@ -86,6 +94,8 @@ class Nemesis:
         self.until_ms = until_ms
         self.pause_ms = pause_ms
         self.faults = 0
+        self.restored = 0
+        """Backups that were compared."""
         self._rng = rng
         self._scheduler = cluster.scheduler
         actions: dict[str, Callable[[], None]] = {
@@ -113,6 +123,7 @@ class Nemesis:
             "members": self._members,
             "rot": self._rot,
             "versions": self._versions,
+            "backups": self._backups,
         }
         self._actions = [(getattr(mix, name), action) for name, action in actions.items() if getattr(mix, name)]
         self._total = sum(weight for weight, _ in self._actions)
@@ -458,6 +469,27 @@ class Nemesis:
             cluster.change_version(self._node(), NEWEST)
         elif old:
             cluster.change_version(self._rng.choice(old), NEXT)
+
+    def _backups(self) -> None:
+        cluster, machine = self.cluster, self.cluster.nodes[self._node()]
+        if machine.driver is None or machine.is_frozen:
+            return
+        state = machine.driver.state
+        wanted, restored = list(pieces_of(state)), cluster.empty_state(state.application.format)
+        records, file = machine.backup(), bytearray()
+
+        def read() -> None:
+            if more := b"".join(islice(records, 4)):
+                file.extend(more)
+                self._scheduler.after(10, read)
+                return
+            backup = Backup(BytesIO(file))
+            restored.install(backup.head.slot, list(backup), backup.digest)
+            if list(pieces_of(restored)) != wanted:
+                raise Violation(f"EQ: a backup of node {machine.node} is not the state after slot {backup.head.slot}")
+            self.restored += 1
+
+        read()
 
     def _swapped_disks(self) -> None:
         cluster = self.cluster

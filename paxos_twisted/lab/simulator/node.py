@@ -1,12 +1,13 @@
 """One simulated machine and the process on it: the second shell around the driver, beside the Twisted node."""
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from paxos_twisted import __version__
 from paxos_twisted.core.application import Application
 from paxos_twisted.core.command import Command, Seal, Seat
 from paxos_twisted.core.engine import DiskState, Engine, LinkState, LogDamaged
@@ -19,6 +20,7 @@ from paxos_twisted.formats import NEWEST
 from paxos_twisted.lab.simulator.applications import ON_PURPOSE
 from paxos_twisted.lab.simulator.disk import SimDisk
 from paxos_twisted.lab.simulator.invariants import AnyCommand, Invariants, Violation
+from paxos_twisted.lab.simulator.learner import SimLearner
 from paxos_twisted.lab.simulator.port import WatchedPort
 from paxos_twisted.lab.simulator.scheduler import Action
 from paxos_twisted.lab.simulator.sockets import Socket
@@ -29,6 +31,8 @@ from paxos_twisted.replica.bridge import arrive, cross
 from paxos_twisted.replica.driver import TICK_MS, Driver
 from paxos_twisted.replica.inputs import Inputs
 from paxos_twisted.replica.proposer_time import Proposal, ProposerTime
+from paxos_twisted.replica.tail import Ended
+from paxos_twisted.storage.backup import Head, stream
 from paxos_twisted.storage.directory import FirstState, first_state
 from paxos_twisted.storage.errors import StoreError
 from paxos_twisted.storage.recovery import Recovered
@@ -156,6 +160,10 @@ class SimNode:
         """The members of that epoch; empty: all machines."""
         self.is_in_other_epoch = False
         """A peer has not heard of the same members."""
+        self.learner: SimLearner | None = None
+        """Of a process whose data directory is new."""
+        self.seals_learned = 0
+        """How often a learner here has followed the log up to a seal that names it."""
         self._looks = 0
         self._crossing: tuple[int, Action] | None = None  # the write of a bridge, and what follows it
         self.rejections = 0
@@ -290,7 +298,7 @@ class SimNode:
         """The process is gone, with everything in its memory."""
         self.is_running = False
         self.is_frozen = False
-        self.driver = self.engine = self.state = self.port = self._crossing = None
+        self.driver = self.engine = self.state = self.port = self.learner = self._crossing = None
         self._waiting.clear()
         self.at_end_of_turn = None
         self._is_end_planned = False
@@ -508,13 +516,15 @@ class SimNode:
         self._cluster.on_sealed(seal)
         if not self._knows(seal.format):
             return
+        last = state.applied
         state.pass_seal(seal)
+        ended = driver.tail.end(last, state.applied)
         first = first_state(state)
         self.invariants.on_copied(self.node, state.applied, first.taken.digest)
         before, identity = driver.participation.standing, driver.participation.identity
         standing = standing_in(seal.epoch + 1, seal.members, self.node, identity, before, self.disk.place)
         self.driver = None  # nobody asks this process anything more
-        self._later(int(self._rng.random() * 20), self._leave_epoch, driver, standing, first)
+        self._later(int(self._rng.random() * 20), self._leave_epoch, driver, standing, first, ended)
 
     def _knows(self, format_no: int) -> bool:
         """Whether the program can go on in a format. If not, it ends, and the operator brings the newer one."""
@@ -530,15 +540,17 @@ class SimNode:
         if self.is_running and self.incarnation == incarnation:
             action()
 
-    def _leave_epoch(self, driver: Driver, standing: Standing, first: FirstState) -> None:
-        before = driver.participation.standing
+    def _leave_epoch(self, driver: Driver, standing: Standing, first: FirstState, ended: tuple[Ended, ...]) -> None:
+        enter = partial(self._enter_epoch, driver.participation.standing, standing, ended=ended)
         if first.format != self.disk.format_no or cross(driver, standing) is None:
-            self._enter_epoch(before, standing, first)
+            enter(first)
         else:
-            then = partial(self._if_alive, self.incarnation, partial(self._enter_epoch, before, standing, None))
+            then = partial(self._if_alive, self.incarnation, partial(enter, None))
             self._crossing = driver.writes.last_no, then
 
-    def _enter_epoch(self, before: Standing, standing: Standing, first: FirstState | None) -> None:
+    def _enter_epoch(
+        self, before: Standing, standing: Standing, first: FirstState | None, ended: tuple[Ended, ...] = ()
+    ) -> None:
         """With a log that begins with `first`, or over a bridge. Unlike a real node it reads its disk again."""
         self.disk.kill()
         self.end()
@@ -546,6 +558,7 @@ class SimNode:
             self.disk.enter_epoch(standing, first)
             self._cluster.entered(self.node, standing, first.taken.slot)
         if self.start("learns that the change is decided") and self.driver is not None:
+            self.driver.tail.ended = ended
             self.hand_over(partial(arrive, self.driver, before, int(self._local_ms())))
 
     def _look_for_epoch(self) -> None:
@@ -557,6 +570,8 @@ class SimNode:
             or self._looks % LOOK_TICKS
             or (driver.participation.takes_part and not self.is_in_other_epoch)
         ):
+            return
+        if not driver.participation.standing.founders and self._learn(driver):
             return
         other = self._cluster.ahead_of(self)
         if other is None or other.driver is None:
@@ -581,6 +596,30 @@ class SimNode:
             self._later(delay_ms, self._fetched, standing, first)
 
         other.driver.photograph(take)
+
+    def _learn(self, driver: Driver) -> bool:
+        """Follow the members without a vote. Returns whether this node had a state with which it could."""
+        learner = self.learner = self.learner or SimLearner(self._cluster, self)
+        if not learner.has_state:
+            learner.look()
+            return False
+        if (seal := learner.follow()) is not None:
+            before, identity = driver.participation.standing, driver.participation.identity
+            standing = standing_in(seal.epoch + 1, seal.members, self.node, identity, before, self.disk.place)
+            if standing.forgotten:
+                driver.participation.leave(standing.forgotten)
+            else:
+                self.seals_learned += 1
+                self._later(5 + int(self._rng.random() * 100), self._fetched, standing, learner.take())
+        return True
+
+    def backup(self) -> Iterator[bytes]:
+        """The records of a backup of the state as it is now, however slowly they are read."""
+        cluster, driver = self._cluster, self.driver
+        assert driver is not None
+        state, names = driver.state, (cluster.name, cluster.subject.name, cluster.workload.name)
+        head = Head(NEWEST, __version__, *names, state.applied, 0, state.epoch, driver.tail.log)
+        return stream(head, state.photograph())
 
     def _fetched(self, standing: Standing, first: FirstState) -> None:
         if self.driver is not None:

@@ -12,10 +12,11 @@ from typing import Any
 import msgspec
 
 from paxos_twisted.apps.registry import APPLICATIONS
+from paxos_twisted.formats import NEWEST
 from paxos_twisted.lab.simulator.applications import Habits
 from paxos_twisted.lab.simulator.cluster import Cluster
 from paxos_twisted.lab.simulator.invariants import Violation
-from paxos_twisted.lab.simulator.nemesis import Mix, Nemesis
+from paxos_twisted.lab.simulator.nemesis import LIFE, Mix, Nemesis
 from paxos_twisted.lab.simulator.order import parts_of_series, search_order
 from paxos_twisted.lab.simulator.small import small
 from paxos_twisted.lab.simulator.subjects import SUBJECTS
@@ -104,6 +105,8 @@ class Plan(msgspec.Struct, frozen=True):
     reads_take_slots: bool
     rules: tuple[Rule, ...] = ()
     """Message faults from the beginning until everything is healed."""
+    has_life: bool = False
+    """Beside the faults members and versions change, and backups are restored."""
 
 
 def draw_plan(cluster_seed: int, world: World = MULTIPAXOS_BANK) -> Plan:
@@ -166,6 +169,7 @@ def draw_plan(cluster_seed: int, world: World = MULTIPAXOS_BANK) -> Plan:
             writes_queued_bytes=(2000, 2**27, 2**27, 2**27)[int(rand() * 4)],
         ),
         reads_take_slots=rand() < 0.2,
+        has_life=Cluster.stream_of(cluster_seed, "has life").random() < 0.2,
     )
     rand_prices = Cluster.stream_of(cluster_seed, "prices").random
     prices = {
@@ -211,10 +215,12 @@ def run_seed(seed: int, trace: Trace | None = None, plan: Plan | None = None, wo
             cluster.add_rule(rule)
         until_ms = cluster.scheduler.now_ms + plan.duration_ms
         nemesis = Nemesis(cluster, plan.mix, cluster.stream("nemesis"), plan.pause_ms, until_ms)
+        if plan.has_life:
+            Nemesis(cluster, LIFE, cluster.stream("life"), 100, until_ms)
         cluster.run(plan.duration_ms)
         run.faults = nemesis.faults
         run.settled_ms = cluster.finish()
-        if seed % SEARCH_EVERY == 0:
+        if seed % SEARCH_EVERY == 0 and cluster.model.application.format == NEWEST:  # it knows no other
             history = parts_of_series(cluster.history, cluster.workload.application().series_type)
             search_order(history, cluster.workload.checker())
     except OutputError:  # nobody reads the trace any more

@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 
 from paxos_twisted.core.application import Application
-from paxos_twisted.core.command import Seal
+from paxos_twisted.core.command import Seal, Seat
 from paxos_twisted.core.epaxos import interference
 from paxos_twisted.core.replicated import ReplicatedState
 from paxos_twisted.core.standing import Standing, standing_in
@@ -15,9 +15,12 @@ from paxos_twisted.lab.simulator import node as simulated
 from paxos_twisted.lab.simulator.disk import SimDisk
 from paxos_twisted.lab.simulator.mutation import mutant
 from paxos_twisted.lab.simulator.node import SimNode
+from paxos_twisted.replica import participation
+from paxos_twisted.replica.driver import Driver
 from paxos_twisted.storage.directory import FirstState
 from paxos_twisted.storage.transaction import Planner
 from paxos_twisted.storage.truncation import Prefix
+from paxos_twisted.types import Slot
 
 
 @mutant(
@@ -37,6 +40,135 @@ def _behind_a_seal(put: Any) -> None:
         self.driver, driver.state.seal = driver, None  # it goes on until the next log is there
 
     put(SimNode, "on_sealed", mutated)
+
+
+@mutant(
+    "epaxos-behind-a-seal",
+    "With EPaxos nothing is executed behind a seal.",
+    scenario="members-change-epaxos",
+    engine="epaxos",
+)
+def _epaxos_behind_a_seal(put: Any) -> None:
+    _seal_ends_no_run(put)
+
+
+@mutant(
+    "seal-ends-no-run",
+    "A seal ends the log also in the middle of commands that were decided together.",
+    scenario="two-operators-multipaxos",
+    harm="A node applies commands that stand behind the seal. Others stop before them, and have another state.",
+)
+def _seal_ends_no_run(put: Any) -> None:
+    """A seal is the command that ends a log when the members change. Here a node first applies all that it has."""
+    apply = ReplicatedState.apply
+
+    def mutated(self: ReplicatedState, slot: Slot, commands: Any) -> list[Any]:
+        results, seal = apply(self, slot, commands), self.seal
+        while len(results) < len(commands):
+            self.seal = None
+            results += apply(self, Slot(self.applied + 1), commands[len(results) :])
+        self.seal = seal
+        return results
+
+    put(ReplicatedState, "apply", mutated)
+
+
+@mutant(
+    "epaxos-second-seal",
+    "Of two seals only the first one counts, also for the node that has proposed the second.",
+    scenario="two-operators-epaxos",
+    engine="epaxos",
+)
+def _epaxos_second_seal(put: Any) -> None:
+    propose, on_sealed = Driver.seal, SimNode.on_sealed
+    own: dict[Driver | None, tuple[Seat, ...]] = {}
+
+    def proposing(self: Driver, seats: tuple[Seat, ...]) -> None:
+        own[self] = seats
+        propose(self, seats)
+
+    def mutated(self: SimNode, seal: Seal) -> None:
+        on_sealed(self, msgspec.structs.replace(seal, members=own.get(self.driver, seal.members)))
+
+    put(Driver, "seal", proposing)
+    put(SimNode, "on_sealed", mutated)
+
+
+@mutant("new-set-seals", "A seal needs a majority of the old members.", scenario="leavers-erased-multipaxos")
+def _new_set_seals(put: Any) -> None:
+    """Three members become one, by a command: the seal. Here one vote decides it, as if that were so already."""
+    propose = Driver.seal
+
+    def mutated(self: Any, seats: tuple[Seat, ...], format_no: int) -> None:
+        self.engine.learner.quorum_size = len(seats) // 2 + 1
+        propose(self, seats, format_no)
+
+    put(Driver, "seal", mutated)
+
+
+@mutant(
+    "learner-votes",
+    "A learner has no vote before a seal names it.",
+    scenario="learner-joins-multipaxos",
+    harm="The learner counts as the member whose disk was lost. It knows nothing of what that one has promised.",
+)
+def _learner_votes(put: Any) -> None:
+    """A node with an empty disk fetches the state. Here it takes part as soon as it has that, and the others let it."""
+    learn = SimNode._learn
+
+    def mutated(self: SimNode, driver: Driver) -> bool:
+        has_followed = learn(self, driver)
+        if self.learner is not None and self.learner.has_state:
+            founders = max(machine.disk.standing().founders for machine in self._cluster.nodes.values())
+            self._later(0, self._fetched, Standing(founders=founders, is_member=True), self.learner.take())
+        return has_followed
+
+    put(SimNode, "_learn", mutated)
+    put(participation, "what_is_missing", lambda seen, peer: "")
+
+
+@mutant(
+    "members-not-kept",
+    "Who the members are stands in the data directory.",
+    scenario="shrink-and-grow",
+    harm="Two of three members run: a majority. But they count five members. Nothing is decided any more.",
+)
+def _members_not_kept(put: Any) -> None:
+    """Five members become three. Here a node that starts takes the members from its configuration."""
+    put(simulated, "standing_in", lambda *given: msgspec.structs.replace(standing_in(*given), seats=()))
+
+
+@mutant(
+    "epaxos-old-index-stays",
+    "An epoch begins without what the old engine has put into snapshots.",
+    scenario="lost-disk-replaced-epaxos",
+    engine="epaxos",
+)
+def _epaxos_old_index_stays(put: Any) -> None:
+    parts: dict[object, bytes] = {}
+    on_sealed, take_over = SimNode.on_sealed, ReplicatedState.take_over
+
+    def noting(self: Any, seal: Seal) -> None:
+        parts[self.node] = self.engine.snapshot_part()
+        on_sealed(self, seal)
+
+    def mutated(self: Any, assembly: Any) -> None:
+        take_over(self, assembly)
+        self.engine_part = self.engine_part or parts.get(getattr(self, "_node", None), b"")
+
+    put(SimNode, "on_sealed", noting)
+    put(ReplicatedState, "take_over", mutated)
+
+
+@mutant(
+    "epaxos-epochs-mixed",
+    "With EPaxos, too, nodes of different epochs refuse each other.",
+    60,
+    scenario="members-change-epaxos",
+    engine="epaxos",
+)
+def _epaxos_epochs_mixed(put: Any) -> None:
+    _epochs_mixed(put)
 
 
 @mutant(

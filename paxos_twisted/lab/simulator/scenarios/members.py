@@ -1,15 +1,14 @@
 """Members that come, go and are replaced. [docs/engines.md, "How members change"]"""
 
-from io import BytesIO
+from functools import partial
 
-from paxos_twisted import __version__
-from paxos_twisted.core.replicated import ReplicatedState, pieces_of
+from paxos_twisted.core.command import Seat
 from paxos_twisted.formats import NEWEST
 from paxos_twisted.lab.simulator.applications import NEXT
 from paxos_twisted.lab.simulator.cluster import Cluster
 from paxos_twisted.lab.simulator.nemesis import Mix, Nemesis
 from paxos_twisted.lab.simulator.scenario import LOAD, PIPELINED, Stage, scenario
-from paxos_twisted.storage.backup import Backup, Head, stream
+from paxos_twisted.replica.driver import Driver
 
 
 def until_in_epoch(cluster: Cluster, epoch: int) -> None:
@@ -37,6 +36,39 @@ def a_lost_disk_is_replaced(stage: Stage) -> None:
         until_in_epoch(cluster, epoch)
         stage.check(node in cluster.live(), f"node {node} belongs to the cluster again")
     cluster.finish()
+
+
+def a_learner_joins(stage: Stage) -> None:
+    """A node with an empty disk fetches the state and follows the log without a vote, up to the seal that names it."""
+    cluster = stage.make(3)
+    cluster.add_clients(3, PIPELINED)
+    machine = cluster.nodes[stage.rng.choice(cluster.ids)]
+    stage.progress(cluster, 15)
+    cluster.lose_disk(machine.node)
+    cluster.restart(machine.node)
+    for _ in range(2):
+        stage.progress(cluster, 15)
+        cluster.run(200)
+    stage.check(machine.learner is not None and machine.learner.status.is_caught_up, "the learner has caught up")
+    cluster.set_members(cluster.ids)
+    until_in_epoch(cluster, 1)
+    stage.check(machine.seals_learned == 1, "the learner has not fetched the state again")
+    cluster.finish()
+
+
+def two_operators(stage: Stage) -> None:
+    """Two changes are asked for at the same moment, at different nodes where there is no leader. One of them counts."""
+    cluster = stage.make(5)
+    cluster.add_clients(3, PIPELINED)
+    stage.progress(cluster, 10)
+    for members in cluster.ids[:3], cluster.ids[2:]:
+        seats = tuple(Seat(node, cluster.addresses[node], "", cluster.disk(node).identity) for node in members)
+        asked = cluster.need_leader() if cluster.subject.has_leader else members[1]
+        cluster.nodes[asked].ask(partial(Driver.seal, seats=seats))
+    until_in_epoch(cluster, 1)
+    stage.progress(cluster, 10)
+    cluster.finish()
+    stage.check(len(cluster.seals) == 1, "the members have changed once")
 
 
 def members_change_under_faults(stage: Stage) -> None:
@@ -93,34 +125,15 @@ def versions_change_under_faults(stage: Stage) -> None:
     cluster.finish()
 
 
-def _back_up_and_restore(stage: Stage, cluster: Cluster, state: ReplicatedState) -> None:
-    """A backup is read slowly while the cluster goes on. Restored elsewhere, it is the state of its first moment."""
-    wanted = list(pieces_of(state))
-    head = Head(NEWEST, __version__, cluster.name, cluster.subject.name, cluster.workload.name, state.applied, 0)
-    file = b""
-    for record in stream(head, state.photograph()):
-        file += record
-        cluster.run(30)
-    backup = Backup(BytesIO(file))
-    restored = ReplicatedState(
-        cluster.workload.application(), cluster.session_expiry, is_ordered=state.is_ordered, limits=cluster.limits
-    )
-    restored.install(backup.head.slot, list(backup), backup.digest)
-    stage.check(list(pieces_of(restored)) == wanted, "a restored backup is the state after its slot")
-
-
 def a_life(stage: Stage) -> None:
     """Members and versions change and backups are restored, among all faults that there are."""
     cluster = stage.make(5, snapshot_every=40)
     cluster.add_clients(3, LOAD)
     until_ms = cluster.scheduler.now_ms + 3000
-    Nemesis(cluster, Mix(members=6.0, versions=6.0), cluster.stream("nemesis"), 150, until_ms)
-    while cluster.scheduler.now_ms < until_ms:
-        cluster.run(300)
-        if (state := cluster.nodes[stage.rng.choice(cluster.members)].state) is not None:
-            _back_up_and_restore(stage, cluster, state)
+    nemesis = Nemesis(cluster, Mix(members=6.0, versions=6.0, backups=6.0), cluster.stream("nemesis"), 120, until_ms)
+    cluster.run(3000)
     cluster.finish(2 * cluster.liveness_ms())
-    stage.tell(f"the members have changed {len(cluster.seals)} times")
+    stage.tell(f"the members have changed {len(cluster.seals)} times, and {nemesis.restored} backups were restored")
 
 
 @scenario(32, "shrink-and-grow", "AGR, DUR, LIV")
@@ -162,6 +175,8 @@ def same_id_other_disk(stage: Stage) -> None:
 
 for engine in ("multipaxos", "epaxos", "primary-backup"):
     scenario(33, f"lost-disk-replaced-{engine}", "AGR, DUR", engine=engine)(a_lost_disk_is_replaced)
+    scenario(33, f"learner-joins-{engine}", "AGR, EQ", engine=engine)(a_learner_joins)
+    scenario(34, f"two-operators-{engine}", "AGR", engine=engine)(two_operators)
     scenario(34, f"members-change-{engine}", "AGR, DUR", engine=engine)(members_change_under_faults)
     scenario(35, f"leavers-erased-{engine}", "DUR, LIV", engine=engine)(leavers_are_erased)
     scenario(34, f"versions-change-{engine}", "AGR, DUR, EQ", engine=engine)(versions_change_under_faults)
