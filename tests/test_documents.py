@@ -56,7 +56,7 @@ def test_every_rule_that_the_code_cites_is_in_the_page() -> None:
 
 def test_the_mutants_of_the_rules_are_there() -> None:
     page = (ROOT / "docs" / "protocol-rules.md").read_text()
-    cells = re.findall(r"^\| [\d-]+ \| .* \| (\[?`[^|]+) \|$", page, re.MULTILINE)
+    cells = re.findall(r"^\| [^|]+ \| .* \| (\[?`[^|]+) \|$", page, re.MULTILINE)
     named = {name for cell in cells for name in re.findall(r"`(.+?)`", cell)}
     assert len(named) > 50
     assert named <= set(MUTANTS)

@@ -8,7 +8,6 @@ from itertools import islice
 
 import msgspec
 
-from paxos_twisted.core.replicated import pieces_of
 from paxos_twisted.formats import NEWEST
 from paxos_twisted.lab.simulator.applications import NEXT
 from paxos_twisted.lab.simulator.cluster import Cluster
@@ -17,6 +16,7 @@ from paxos_twisted.lab.simulator.invariants import Violation
 from paxos_twisted.limits import DISK_RESERVE_BYTES, ORDERS_ROOM_BYTES
 from paxos_twisted.net.faults import Rule
 from paxos_twisted.storage.backup import Backup
+from paxos_twisted.storage.directory import first_state
 from paxos_twisted.types import NodeId
 
 
@@ -475,7 +475,7 @@ class Nemesis:
         if machine.driver is None or machine.is_frozen:
             return
         state = machine.driver.state
-        wanted, restored = list(pieces_of(state)), cluster.empty_state(state.application.format)
+        wanted, restored = first_state(state).taken.digest, cluster.empty_state(state.application.format)
         records, file = machine.backup(), bytearray()
 
         def read() -> None:
@@ -485,7 +485,7 @@ class Nemesis:
                 return
             backup = Backup(BytesIO(file))
             restored.install(backup.head.slot, list(backup), backup.digest)
-            if list(pieces_of(restored)) != wanted:
+            if first_state(restored).taken.digest != wanted:
                 raise Violation(f"EQ: a backup of node {machine.node} is not the state after slot {backup.head.slot}")
             self.restored += 1
 

@@ -3,6 +3,7 @@
 import re
 from pathlib import Path
 
+import msgspec
 import pytest
 from click.testing import CliRunner
 from golden import simulated
@@ -62,12 +63,19 @@ def test_an_owner_learns_its_own_decision_after_its_voters_have_forgotten_it() -
     assert not run_seed(1612, world=World("epaxos")).error
 
 
+def test_the_only_disk_that_has_a_seal_is_not_erased() -> None:
+    """A primary that is alone in its view applies the seal that removes it. [rule 38]"""
+    plan = msgspec.structs.replace(draw_plan(4028, World("primary-backup")), has_life=False)
+    assert not run_seed(4028, plan=plan).error
+
+
 def test_plans_reach_the_corners() -> None:
     plans = [draw_plan(seed) for seed in range(300)]
     assert {plan.nodes for plan in plans} == {3, 5, 7}
     assert {plan.settings.policy for plan in plans} == {"lab", "sticky"}
     assert {plan.settings.alpha for plan in plans} >= {1, 3, 8, 64, 1024}
     assert any(plan.mix.rot for plan in plans)
+    assert any(plan.has_life for plan in plans)
     assert all(plan.limits.decisions_buffered >= 2 * plan.settings.alpha for plan in plans)
 
 

@@ -49,7 +49,7 @@ def _behind_a_seal(put: Any) -> None:
     engine="epaxos",
 )
 def _epaxos_behind_a_seal(put: Any) -> None:
-    _seal_ends_no_run(put)
+    _behind_a_seal(put)
 
 
 @mutant(
