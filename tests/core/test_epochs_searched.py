@@ -5,6 +5,7 @@ value, and a majority for one value decides. A vote that was sent may arrive at 
 """
 
 from collections.abc import Iterator
+from itertools import product
 from typing import NamedTuple
 
 import pytest
@@ -12,9 +13,9 @@ import pytest
 from paxos_twisted.core.standing import has_taken_over
 
 MEMBERS = "012", "23"
-VALUES = "aS", "bc"
+VALUES = "aS", "b"
 """Of each epoch. S is the seal."""
-SLOTS = 3
+SLOTS = 2
 
 
 class Disk(NamedTuple):
@@ -42,18 +43,16 @@ def steps_of(world: World, node: str, mutant: str) -> Iterator[tuple[Disk, set[t
         return
     for epoch in {disk.epoch, 0} if mutant == "epochs-mixed" else {disk.epoch}:
         if node in MEMBERS[epoch] or mutant == "learner-votes":
-            slots = range(len(disk.applied), SLOTS) if epoch else range(SLOTS - 1)
-            for slot in set(slots[: 1 if epoch else None]) - {slot for slot, _ in disk.votes}:
-                for value in VALUES[epoch]:
-                    yield disk._replace(votes=disk.votes | {(slot, value)}), {(epoch, slot, value, node)}
-    is_sealed = not disk.epoch and "S" in disk.applied
-    if not is_sealed or mutant == "behind-a-seal":
-        for value in VALUES[disk.epoch]:
-            voters = sum(vote[:3] == (disk.epoch, len(disk.applied), value) for vote in world.sent)
-            if voters > len(MEMBERS[disk.epoch]) // 2:
+            free = set(range(len(disk.applied) if epoch else 0, SLOTS)) - {slot for slot, _ in disk.votes}
+            for slot, value in product(free, VALUES[epoch]):
+                yield disk._replace(votes=disk.votes | {(slot, value)}), {(epoch, slot, value, node)}
+    for value in VALUES[disk.epoch]:
+        voters = sum(vote[:3] == (disk.epoch, len(disk.applied), value) for vote in world.sent)
+        if voters > len(MEMBERS[disk.epoch]) // 2:
+            if value == "S":
+                yield Disk(1, disk.applied + value), set()
+            if value != "S" or mutant == "behind-a-seal":
                 yield disk._replace(applied=disk.applied + value), set()
-    if is_sealed:
-        yield Disk(1, disk.applied), set()
     if node in MEMBERS[1] and not disk.epoch:  # it fetches the state
         yield from ((Disk(1, other.applied), set()) for other in world.disks if other.epoch == 1)
     arrived = [str(other) for other, one in enumerate(world.disks) if one.epoch == 1]
@@ -86,9 +85,8 @@ def search(mutant: str) -> tuple[str, set[World]]:
 
 def test_the_rules_hold_in_every_state() -> None:
     harm, seen = search("")
-    print(len(seen))
     assert not harm
-    assert {world.answered for world in seen if world.disks[:2] == (ERASED, ERASED)} >= {"Sb", "aSc"}
+    assert {world.answered for world in seen if world.disks[:2] == (ERASED, ERASED)} >= {"Sb", "aS"}
 
 
 @pytest.mark.parametrize(

@@ -320,7 +320,7 @@ def _leaves_at_once(put: Any) -> None:
 @mutant(
     "leaver-keeps-nothing",
     "A node that leaves keeps the state for the next members.",
-    scenario="members-change-multipaxos",
+    scenario="leavers-erased-multipaxos",
     harm="The new members begin without the old state, and decide the first slots a second time.",
 )
 def _leaver_keeps_nothing(put: Any) -> None:
