@@ -38,7 +38,7 @@ class Pages:
         if name == "backup":
             yield BytesIO(b"".join(machine.backup()))
             return
-        behind = driver.tail.behind(order["log"], order["slot"])
+        behind = driver.tail.behind(order["log"], order["slot"], order["learner"])
         if behind is None or (driver.lack and behind.is_all):
             raise NodeError("it cannot tell")
         yield BytesIO(seal_passage(Passage(order["log"], order["slot"], 0, *behind)))
@@ -50,7 +50,8 @@ class SimLearner(Learner):
     def __init__(self, cluster: "Cluster", machine: "SimNode") -> None:
         engine, application = cluster.subject.name, cluster.workload.name
         rest: Any = dict.fromkeys(("settings", "snapshot_every", "session_expiry", "state_mib", "members"))
-        super().__init__(Shared(cluster=cluster.name, engine=engine, application=application, **rest), self._pages_at)
+        shared = Shared(cluster=cluster.name, engine=engine, application=application, **rest)
+        super().__init__(machine.node, shared, self._pages_at)
         self._cluster = cluster
         self._machine = machine
 

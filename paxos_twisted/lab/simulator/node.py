@@ -27,7 +27,7 @@ from paxos_twisted.lab.simulator.sockets import Socket
 from paxos_twisted.limits import Limits
 from paxos_twisted.observe.events import Events
 from paxos_twisted.replica.agreed_time import AgreedTime
-from paxos_twisted.replica.bridge import arrive, cross
+from paxos_twisted.replica.bridge import arrive, cross, cross_as_learner
 from paxos_twisted.replica.driver import TICK_MS, Driver
 from paxos_twisted.replica.inputs import Inputs
 from paxos_twisted.replica.proposer_time import Proposal, ProposerTime
@@ -603,14 +603,27 @@ class SimNode:
         if not learner.has_state:
             learner.look()
             return False
-        if (seal := learner.follow()) is not None:
-            before, identity = driver.participation.standing, driver.participation.identity
-            standing = standing_in(seal.epoch + 1, seal.members, self.node, identity, before, self.disk.place)
-            if standing.forgotten:
-                driver.participation.leave(standing.forgotten)
-            else:
-                self.seals_learned += 1
-                self._later(5 + int(self._rng.random() * 100), self._fetched, standing, learner.take())
+        before, identity = driver.participation.standing, driver.participation.identity
+        if (ended := learner.follow(identity, waits=False)) is None:
+            learner.wants_snapshot = learner.draft is None and self._rng.random() < 0.5  # the operator orders it
+            if pieces := learner.next_pieces():
+                driver.writes.add(*pieces)
+            return True
+        seal, learned = ended
+        standing = standing_in(seal.epoch + 1, seal.members, self.node, identity, before, self.disk.place)
+        if learned is None:
+            driver.participation.leave(standing.forgotten)
+            return True
+        self.seals_learned += 1
+        state, draft = learned
+        if draft is None or draft.taken is None or draft.taken.slot >= state.applied:
+            self._later(5 + int(self._rng.random() * 100), self._fetched, standing, first_state(state))
+            return True
+        self.driver = None
+        standing = msgspec.structs.replace(standing, begins=state.applied)
+        cross_as_learner(driver, draft.taken, draft.runs, standing, (draft.format, state.application.format))
+        enter = partial(self._enter_epoch, before, standing, None)
+        self._crossing = driver.writes.last_no, partial(self._if_alive, self.incarnation, enter)
         return True
 
     def backup(self) -> Iterator[bytes]:

@@ -17,7 +17,7 @@ from paxos_twisted.lab.simulator.mutation import mutant
 from paxos_twisted.lab.simulator.node import SimNode
 from paxos_twisted.replica import participation
 from paxos_twisted.replica.driver import Driver
-from paxos_twisted.storage.directory import FirstState
+from paxos_twisted.storage.directory import FirstState, first_state
 from paxos_twisted.storage.transaction import Planner
 from paxos_twisted.storage.truncation import Prefix
 from paxos_twisted.types import Slot
@@ -118,9 +118,9 @@ def _learner_votes(put: Any) -> None:
 
     def mutated(self: SimNode, driver: Driver) -> bool:
         has_followed = learn(self, driver)
-        if self.learner is not None and self.learner.has_state:
+        if self.learner is not None and (state := self.learner._state) is not None:
             founders = max(machine.disk.standing().founders for machine in self._cluster.nodes.values())
-            self._later(0, self._fetched, Standing(founders=founders, is_member=True), self.learner.take())
+            self._later(0, self._fetched, Standing(founders=founders, is_member=True), first_state(state))
         return has_followed
 
     put(SimNode, "_learn", mutated)
