@@ -21,6 +21,7 @@ LEAVE: Final = "leave"
 CLOCK: Final = "clock"
 FULL: Final = "full"
 VERSION: Final = "version"
+UPGRADE: Final = "upgrade"
 POWER: Final = "power"
 
 LEADER: Final = "leader"
@@ -47,7 +48,9 @@ class Fault(msgspec.Struct, frozen=True):
     | `handover` | it gives its leadership to another one | |
     | `lose` | the process ends, and its disk is gone: it is replaced | |
     | `leave` | the cluster goes on without them; later they come back as new nodes | |
-    | `clock`, `full`, `version` | it restarts with a wrong date, a full disk, or as the next version | |
+    | `clock`, `full` | it restarts with a wrong date, or a full disk | |
+    | `version` | it restarts as the next version, or goes back from it; that is not mended | |
+    | `upgrade` | one after the other they get the next version, and what is new in it begins for good | |
     | `power` | its machine is off at once | |
     """
 
@@ -107,7 +110,8 @@ HARMS: Final[Mapping[str, Harm]] = {
     "change members": Harm(LEAVE, FOLLOWERS, "go on without two, then add new ones", 2, (1.0, 3.0)),
     "wrong clock": Harm(CLOCK, FOLLOWER, "restart it with a clock that is an hour ahead", 1),
     "full disk": Harm(FULL, FOLLOWER, "restart it with a full disk", 1),
-    "next version": Harm(VERSION, FOLLOWER, "restart it as the next version, then go back", 1),
+    "next version": Harm(VERSION, FOLLOWER, "restart it as the next version, or go back", 2),
+    "upgrade": Harm(UPGRADE, ALL, "all get the next version, for good", 1),
     # These are never drawn.
     "deaf leader": Harm(CUT, LEADER, "it hears nobody, but others hear it", options={"way": "in"}),
     "mute leader": Harm(CUT, LEADER, "nobody hears it, but it hears others", options={"way": "out"}),

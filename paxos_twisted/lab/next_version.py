@@ -1,46 +1,46 @@
-"""A program that imports this before anything else pretends to be the next version.
+"""A program that calls `pretend` before it imports anything else is a later version.
 
-It brings format 5: a deposit adds one more than was paid in, and the rows of the log are compressed. See
-`paxos_twisted.formats`.
+Each such version brings a format of its own (see `paxos_twisted.formats`), with another `apply` and another record: the
+bank counts deposits in the account TALLY, and the rows of the log are compressed.
 """
 
-import zlib
-from typing import Any
+# ruff: noqa: PLC0415 - modules read the version when they are imported
 
-import msgspec
+import zlib
+from typing import Any, Final
 
 import paxos_twisted
 
-paxos_twisted.__version__ = "0.3.0"
-
-from paxos_twisted import formats  # noqa: E402
-
-formats.NEWEST = NEW = 5  # type: ignore[misc]
-
-from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp, BankResult  # noqa: E402
-from paxos_twisted.storage.seal import Seal  # noqa: E402
-
-apply, seal, unseal = Bank.apply, Seal.seal, Seal.unseal
+TALLY: Final = 999_999_999
+"""No load uses it. So clients are told the same as before, but a node that switches at another slot than the others has
+another state."""
 
 
-def generous(self: Bank, op: BankOp, client: int) -> BankResult:
-    """The new `apply`."""
-    if self.format >= NEW and op.kind == DEPOSIT:
-        op = msgspec.structs.replace(op, amount=op.amount + 1)
-    return apply(self, op, client)
+def pretend(ahead: int = 1) -> None:
+    """Be so many versions ahead of this one."""
+    paxos_twisted.__version__ = f"0.{2 + ahead}.0"
+    from paxos_twisted import formats
 
+    ours = formats.NEWEST
+    formats.NEWEST = ours + ahead  # type: ignore[misc]
 
-def compressed(self: Seal, *arguments: Any) -> bytes:
-    """The new record."""
-    row = seal(self, *arguments)
-    return zlib.compress(row) if self.about.format >= NEW else row
+    from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp, BankResult
+    from paxos_twisted.storage.seal import Seal
 
+    apply, seal, unseal = Bank.apply, Seal.seal, Seal.unseal
 
-def decompressed(self: Seal, row: bytes, seq: int) -> Any:
-    """The opposite."""
-    return unseal(self, zlib.decompress(row) if self.about.format >= NEW else row, seq)
+    def counting(self: Bank, op: BankOp, client: int) -> BankResult:
+        if self.format > ours and op.kind == DEPOSIT:
+            apply(self, BankOp(DEPOSIT, TALLY, self.format - ours), client)
+        return apply(self, op, client)
 
+    def compressed(self: Seal, *arguments: Any) -> bytes:
+        row = seal(self, *arguments)
+        return zlib.compress(row) if self.about.format > ours else row
 
-Bank.apply = generous  # type: ignore[method-assign]
-Seal.seal = compressed  # type: ignore[method-assign, assignment]
-Seal.unseal = decompressed  # type: ignore[method-assign]
+    def decompressed(self: Seal, row: bytes, seq: int) -> Any:
+        return unseal(self, zlib.decompress(row) if self.about.format > ours else row, seq)
+
+    Bank.apply = counting  # type: ignore[method-assign]
+    Seal.seal = compressed  # type: ignore[method-assign, assignment]
+    Seal.unseal = decompressed  # type: ignore[method-assign]

@@ -37,13 +37,15 @@ def test_the_demo_for_programs(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.parametrize("seed", [11])
+@pytest.mark.parametrize("seed", [51])
 def test_a_short_soak_finds_nothing(tmp_path: Path, seed: int) -> None:
     words = ("--rounds", 8, "--seed", seed, "--dir", tmp_path / "soak", "--output", "json")
     report = json.loads(succeed("paxoscluster", "soak", *words))
     (scene,) = report["scenarios"]
     assert report["verdict"] == "ok"
     assert len(scene["strikes"]) == 8
+    assert {"change members", "next version", "upgrade", "lose disk"} <= {strike["name"] for strike in scene["strikes"]}
+    assert "a restored backup has the state of the cluster" in {check["name"] for check in scene["checks"]}
     counts = scene["counts"]
     assert counts["windows"] == 2
     assert counts["checked"] == counts["answered"] + counts["refused"] + counts["unknown"]

@@ -7,6 +7,7 @@ from cluster_tools import run, succeed
 
 from paxos_twisted import __version__
 from paxos_twisted.lab.local.cluster import LocalCluster
+from paxos_twisted.lab.next_version import TALLY
 from paxos_twisted.observe.node_api import NodeStatus
 from paxos_twisted.storage.directory import DATABASE, place_of
 from paxos_twisted.types import NodeId
@@ -24,8 +25,9 @@ def test_what_is_new_begins_when_all_nodes_know_it(tmp_path: Path, monkeypatch: 
                 cluster.restart(node)
                 cluster.wait_ready()
 
-        def deposit(balance: int) -> None:
+        def deposit(balance: int, counted: int = 0) -> None:
             assert succeed("bankclient", "deposit", 17, 100, env=env) == f"account 17: balance {balance}\n"
+            assert succeed("bankclient", "balance", TALLY, env=env).endswith(f": balance {counted}\n")
 
         cluster.start()
         cluster.wait_ready()
@@ -41,10 +43,10 @@ def test_what_is_new_begins_when_all_nodes_know_it(tmp_path: Path, monkeypatch: 
         places = {place_of(node.data_dir / DATABASE) for node in cluster.config.nodes}
         succeed("paxosctl", "members", "upgrade", env=env)
         assert places & {place_of(node.data_dir / DATABASE) for node in cluster.config.nodes}, "no bridge was crossed"
-        deposit(401)
+        deposit(400, counted=1)
         assert {seen.format for seen in cluster.statuses().values() if isinstance(seen, NodeStatus)} == {5}
         restart(NEXT, 1, 2)  # from the new records
-        deposit(502)
+        deposit(500, counted=2)
 
         cluster.stop(NodeId(3))
         monkeypatch.setenv("PYTHONPATH", "")

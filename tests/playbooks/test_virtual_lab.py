@@ -371,7 +371,7 @@ def test_another_version_comes_and_goes_under_load(run: Run, tmp_path: Path) -> 
         place.parent.mkdir(parents=True, exist_ok=True)
         (shutil.copytree if (ANSIBLE.parent / name).is_dir() else shutil.copy2)(ANSIBLE.parent / name, place)
     with (tmp_path / "next/paxos_twisted/__init__.py").open("a") as file:
-        file.write("\nimport paxos_twisted.lab.next_version\n")
+        file.write("\nfrom paxos_twisted.lab.next_version import pretend\npretend()\n")
     source = ("-e", f"cluster_source={tmp_path / 'next'}", "-e", f"cluster_build_dir={tmp_path / 'build'}")
     status = "sudo paxosctl --config /etc/paxosnode/cluster.yml --output json status"
     for words, count in ((source, 3), ((), 0)):

@@ -86,6 +86,8 @@ class LocalCluster:
         """Further options of nodes, from their next start on."""
         self.harms: dict[NodeId, str] = {}
         """What is wrong with them from then on, see `paxos_twisted.lab.local.harmed`."""
+        self.ahead: dict[NodeId, int] = dict.fromkeys(self.members, 0)
+        """By how many versions they pretend to be newer from then on."""
 
     @classmethod
     def create(
@@ -397,8 +399,8 @@ class LocalCluster:
                 continue
             if known is not None:
                 known.wait(STOP_S)  # its ports and its data directory are free
-            harm = self.harms.get(node)
-            program = ["paxos_twisted.node"] if harm is None else ["paxos_twisted.lab.local.harmed", harm]
+            harm, ahead = self.harms.get(node, ""), self.ahead.get(node, 0)
+            program = ["paxos_twisted.lab.local.harmed", str(ahead), harm] if harm or ahead else ["paxos_twisted.node"]
             arguments = [*program, "--config", str(self.config_path), "--node-id", str(node)]
             arguments += self.options.get(node, [])
             self.log(node).parent.mkdir(exist_ok=True)  # the data may have come from a backup

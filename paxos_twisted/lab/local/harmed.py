@@ -1,4 +1,5 @@
-"""`python -m paxos_twisted.lab.local.harmed HARM ARGUMENT…`: a node with something wrong about it."""
+"""`python -m paxos_twisted.lab.local.harmed AHEAD HARM ARGUMENT…`: a node that is so many versions ahead, or has
+something wrong about it. HARM may be empty."""
 
 import runpy
 import sys
@@ -6,7 +7,8 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from paxos_twisted.lab.faults import CLOCK, FULL, VERSION
+from paxos_twisted.lab.faults import CLOCK, FULL
+from paxos_twisted.lab.next_version import pretend
 
 AHEAD_S: Final = 3600
 
@@ -25,17 +27,15 @@ def _full() -> None:
     directory.free_bytes_at = lambda path: 0
 
 
-def _version() -> None:
-    """The next one, as far as it may go until all nodes have it."""
-    import paxos_twisted.lab.next_version  # noqa: F401, PLC0415
-
-
-HARMS: Final[Mapping[str, Callable[[], None]]] = {CLOCK: _clock, FULL: _full, VERSION: _version}
+HARMS: Final[Mapping[str, Callable[[], None]]] = {CLOCK: _clock, FULL: _full}
 
 
 def main() -> None:
     """Do the harm, then become the node."""
-    HARMS[sys.argv.pop(1)]()
+    if ahead := int(sys.argv.pop(1)):
+        pretend(ahead)
+    if harm := sys.argv.pop(1):
+        HARMS[harm]()
     runpy.run_module("paxos_twisted.node", run_name="__main__", alter_sys=True)
 
 

@@ -1,4 +1,4 @@
-"""What operators do to a cluster in the course of its life, on this machine: replace nodes, and restore backups."""
+"""What operators do to a cluster in the course of its life, on this machine: replace nodes, upgrade, restore."""
 
 import shutil
 import subprocess
@@ -22,13 +22,14 @@ PATIENCE_S = 120.0
 """On an idle machine."""
 
 
-def paxosctl(config: Path, *words: object) -> str:
-    """Run a command to its end, and return what it printed.
+def paxosctl(config: Path, *words: object, ahead: int = 0) -> str:
+    """Run a command to its end, as a program that is so many versions `ahead`, and return what it printed.
 
     Raises:
         ClusterError: it failed.
     """
-    program = [sys.executable, "-c", "from paxos_twisted.ctl.main import main; main()", "--config", str(config)]
+    version = f"from paxos_twisted.lab.next_version import pretend; pretend({ahead}); " if ahead else ""
+    program = [sys.executable, "-c", f"{version}from paxos_twisted.ctl.main import main; main()", f"--config={config}"]
     program.append(f"--timeout={TIMEOUT_S * crowd():.0f}s")
     patience_s = PATIENCE_S * crowd()
     try:
@@ -52,7 +53,7 @@ def leave(cluster: LocalCluster, nodes: Collection[NodeId]) -> None:
     wanted["nodes"] = [one for one in wanted["nodes"] if one["id"] not in nodes]
     path = cluster.directory / "without.yml"
     path.write_text(yaml.safe_dump(wanted), encoding="utf-8")
-    _set_members(path)
+    _members(path, "set")
     cluster.stop(*nodes)
 
 
@@ -74,23 +75,35 @@ def join(cluster: LocalCluster) -> None:
         return all(isinstance(status, NodeStatus) for status in cluster.statuses().values())
 
     cluster.until(is_there, PATIENCE_S, "a node does not answer")
-    _set_members(cluster.config_path)
+    _members(cluster.config_path, "set")
 
 
-def _set_members(config: Path) -> None:
-    paxosctl(config, "members", "set", f"--wait={PATIENCE_S / 2 * crowd():.0f}s")
+def upgrade(cluster: LocalCluster) -> None:
+    """Begin with what is new in the version that all nodes run.
+
+    Raises:
+        ClusterError: the cluster does not.
+    """
+    _members(cluster.config_path, "upgrade")
+    for node, status in cluster.statuses().items():
+        if isinstance(status, NodeStatus) and status.format != status.newest_format:
+            raise ClusterError(f"node {node} still uses format {status.format} after the upgrade")
 
 
-def restored(config: Config, directory: Path) -> tuple[str, str]:
+def _members(config: Path, action: str) -> None:
+    paxosctl(config, "members", action, f"--wait={PATIENCE_S / 2 * crowd():.0f}s")
+
+
+def restored(config: Config, directory: Path, ahead: int = 0) -> tuple[str, str]:
     """The digest of a backup that is taken now, and that of the state of a second cluster that is made of it, in
-    `directory`.
+    `directory`, by programs that are so many versions `ahead`.
 
     Raises:
         ClusterError: one of them cannot be made.
     """
 
     def back_up(config: Path, file: Path) -> str:
-        told = msgspec.json.decode(paxosctl(config, "--output", "json", "backup", file))
+        told = msgspec.json.decode(paxosctl(config, "--output", "json", "backup", file, ahead=ahead))
         return str(told["digest"])
 
     shared = config.shared
@@ -101,7 +114,8 @@ def restored(config: Config, directory: Path) -> tuple[str, str]:
             folder / "cluster", engine=shared.engine, application=shared.application, name="second"
         ) as second:
             shutil.rmtree(folder / "cluster/data")
-            paxosctl(second.config_path, "restore", folder / "first.backup", "all")
+            paxosctl(second.config_path, "restore", folder / "first.backup", "all", ahead=ahead)
+            second.ahead = dict.fromkeys(second.members, ahead)
             second.start()
             second.wait_ready()
             return digest, back_up(second.config_path, folder / "second.backup")

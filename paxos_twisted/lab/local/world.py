@@ -22,6 +22,7 @@ from paxos_twisted.lab.faults import (
     LOSE,
     MESSAGES,
     STOP,
+    UPGRADE,
     VERSION,
     Blow,
     Fault,
@@ -37,7 +38,7 @@ READY_S: Final = 60.0
 """A node that was started must be ready by then."""
 
 SIGNALS: Final = {KILL: SIGKILL, STOP: SIGTERM, FREEZE: SIGSTOP, LOSE: SIGKILL}
-HARMS: Final = (CLOCK, FULL, VERSION)
+HARMS: Final = (CLOCK, FULL)
 
 
 class Processes(Live):
@@ -46,6 +47,8 @@ class Processes(Live):
     def __init__(self, cluster: LocalCluster) -> None:
         super().__init__(cluster.config, cluster.directory)
         self.cluster = cluster
+        self._upgrades = 0
+        """So far. Each node is that many versions ahead, or one more."""
 
     async def up(self, *nodes: NodeId) -> None:
         """See `World`."""
@@ -58,7 +61,7 @@ class Processes(Live):
 
     def cannot(self, fault: Fault) -> str:
         """See `World`."""
-        known = (*SIGNALS, *HARMS, CUT, MESSAGES, HANDOVER, LEAVE)
+        known = (*SIGNALS, *HARMS, CUT, MESSAGES, HANDOVER, LEAVE, VERSION, UPGRADE)
         return "" if fault.kind in known else f"processes of this machine know no fault {fault.kind!r}"
 
     async def strike(self, fault: Fault) -> Blow:
@@ -82,6 +85,17 @@ class Processes(Live):
         if fault.kind in HARMS:
             for node in fault.nodes:
                 await self._restart(node, fault.kind)
+        elif fault.kind == VERSION:
+            for node in fault.nodes:
+                self.cluster.ahead[node] += 1 if self.cluster.ahead[node] == self._upgrades else -1
+                await self._restart(node)
+        elif fault.kind == UPGRADE:
+            self._upgrades += 1
+            for node in reversed(fault.nodes):  # the leader last
+                if self.cluster.ahead[node] < self._upgrades:
+                    self.cluster.ahead[node] = self._upgrades
+                    await self._restart(node)
+            await deferToThread(upkeep.upgrade, self.cluster)
         else:
             await deferToThread(self.order, fault)
         return Blow(fault, begun_ns, self.now_ns())
@@ -99,11 +113,15 @@ class Processes(Live):
             await self.up()
         elif blow.fault.kind in HARMS:
             for node in blow.fault.nodes:
-                await self._restart(node, None)
+                await self._restart(node)
             await self.up()
         elif blow.fault.kind in SIGNALS:
             self.cluster.thaw(*blow.fault.nodes)
             await self.up(*blow.fault.nodes)
+
+    async def restored(self) -> tuple[str, str]:
+        """See `World`."""
+        return await deferToThread(upkeep.restored, self.config, self.folder, self._upgrades)
 
     def facts(self) -> Mapping[str, str]:
         """See `World`."""
@@ -121,13 +139,10 @@ class Processes(Live):
         """Those that move."""
         return [self.apis[node] for node in self.config.members if self.cluster.state(node) == RUNNING]
 
-    async def _restart(self, node: NodeId, harm: str | None) -> None:
+    async def _restart(self, node: NodeId, harm: str = "") -> None:
         """Start a node anew, with something wrong or nothing, and wait until that shows."""
         await deferToThread(self.cluster.stop, node)
-        if harm is None:
-            del self.cluster.harms[node]
-        else:
-            self.cluster.harms[node] = harm
+        self.cluster.harms[node] = harm
         self.cluster.start(node)
         if harm == FULL:
             await deferToThread(self.cluster.until, partial(self._is_full, node), READY_S, f"node {node} has room")

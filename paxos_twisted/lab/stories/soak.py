@@ -9,8 +9,8 @@ from paxos_twisted.lab.play import Play
 CONFIG: Final = "snapshot_every: 1000\n"
 """Often, so that snapshots, truncation and state transfer are under fire too."""
 
-BACKUPS: Final = 2
-"""Before every second proof a backup is restored."""
+BACKUP_CHANCE: Final = 1 / 8
+"""After a fault: that a backup is taken and restored."""
 
 
 async def soak(
@@ -22,10 +22,10 @@ async def soak(
     await play.begin(clients=6, keys=24, outstanding=3, think_s=0.006)
     for number in range(1, rounds + 1):
         await play.mend(await play.strike(play.rng.choice(kinds) if kinds else play.draw()))
+        if play.rng.random() < BACKUP_CHANCE:
+            await play.restore()
         is_over = number == rounds or (seconds is not None and play.seconds >= seconds)
         if is_over or number % window == 0:
-            if play.windows % BACKUPS == BACKUPS - 1:
-                await play.restore()
             await play.prove(forget=not is_over)
         if is_over:
             break

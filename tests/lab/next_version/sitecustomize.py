@@ -1,3 +1,5 @@
 """Each Python program that finds this folder in PYTHONPATH pretends to be the next version."""
 
-import paxos_twisted.lab.next_version  # noqa: F401
+from paxos_twisted.lab.next_version import pretend
+
+pretend()
