@@ -1,14 +1,17 @@
-"""A million accounts: does a snapshot disturb, does a node that was away come back, how long does a restart take?
+"""A million accounts: does a snapshot disturb, does a node that was away come back, how long do a restart, a backup and
+a restore take?
 
     python -m benchmarks.large [--accounts 1000000] [--away 1000000] [--seconds 10] [--connections 64]
 
 1. The accounts are made with batches. 2. p99 under load, without a snapshot and while every node takes one. 3. A
 follower is killed, the others apply many commands; it comes back under load: how long until it has caught up, and what
-p99 does meanwhile. 4. All nodes are stopped and started: how long until all are ready. Each is compared with what we
-want.
+p99 does meanwhile. 4. All nodes are stopped and started: how long until all are ready. 5. A backup under load: how long
+it takes, and how long a client waits. 6. A new cluster is made of it: how long until that is ready. Each is compared
+with what we want.
 """
 
 import compileall
+import shutil
 import tempfile
 import threading
 import time
@@ -30,12 +33,17 @@ from benchmarks.peers.paxos import SeriesSession, series
 from benchmarks.sample import Sample
 from benchmarks.targets import BATCH
 from paxos_twisted.lab.local.cluster import LocalCluster
+from paxos_twisted.lab.local.upkeep import paxosctl
 from paxos_twisted.observe.node_api import NodeStatus
 from paxos_twisted.types import NodeId
 
 P99_GROWTH_MAX = 3.0
 BACK_S_MAX = 60.0
 RESTART_S_MAX = 3.0
+BACKUP_S_MAX = 10.0
+RESTORE_S_MAX = 20.0
+PAUSE_MS_MAX = 100.0
+"""What a person takes for at once."""
 POLL_S = 0.05
 
 
@@ -176,6 +184,9 @@ def main(accounts: int, away: int, seconds: float, connections: int, directory: 
         _say(console, "snapshots of all nodes", found, f"at most {P99_GROWTH_MAX:g} times", growth <= P99_GROWTH_MAX)
         _return(console, stage, away, seconds, usual)
         _restart(console, stage)
+        _back_up(console, stage, Path(place) / "backup")
+        cluster.stop(*cluster.members)
+        _restore(console, Path(place) / "backup", Path(place) / "second")
 
 
 def _return(console: Console, stage: Stage, away: int, seconds: float, usual: float) -> None:
@@ -198,6 +209,25 @@ def _restart(console: Console, stage: Stage) -> None:
         cluster.wait_ready()
         took = time.monotonic() - began
         _say(console, f"restart of {what}", f"{took:.2f} s", f"{RESTART_S_MAX:g} s", took < RESTART_S_MAX)
+
+
+def _back_up(console: Console, stage: Stage, file: Path) -> None:
+    sample, took = stage.load_while(lambda: paxosctl(stage.cluster.config_path, "backup", file), 1.0)
+    found = f"{file.stat().st_size / 1e6:.1f} MB in {took:.1f} s"
+    _say(console, "backup under load", found, f"{BACKUP_S_MAX:g} s", took <= BACKUP_S_MAX)
+    longest = max(sample.rtts_s) * 1e3
+    _say(console, "longest wait meanwhile", f"{longest:.0f} ms", f"{PAUSE_MS_MAX:g} ms", longest <= PAUSE_MS_MAX)
+
+
+def _restore(console: Console, file: Path, folder: Path) -> None:
+    with LocalCluster.create(folder, name="second") as second:
+        shutil.rmtree(folder / "data")
+        began = time.monotonic()
+        paxosctl(second.config_path, "restore", file, "all")
+        second.start()
+        second.wait_ready()
+        took = time.monotonic() - began
+    _say(console, "restore, until three nodes serve", f"{took:.1f} s", f"{RESTORE_S_MAX:g} s", took <= RESTORE_S_MAX)
 
 
 if __name__ == "__main__":
