@@ -1,9 +1,7 @@
 ---
 # Back the cluster up by a timer, on the first host of the group clients. The oldest backups go when there are more than
 # backup_keep. When the newest one is too old, PaxosBackupOld fires.
-#
-# Each week the newest backup is restored there as a second cluster, whose state must be the same. When that has not
-# succeeded for a week, PaxosBackupUntried fires. This playbook ends with a first backup and its trial.
+# This playbook makes a first backup, and ends with restore.yml, which tries it.
 #
 #   ansible-playbook backup.yml
 #   ansible-playbook backup.yml -e backup_folder=/mnt/elsewhere -e backup_calendar=hourly -e backup_keep=48
@@ -22,15 +20,8 @@
   hosts: clients[0]
   gather_facts: false
   become: true
-  pre_tasks:
-    - name: Begin a load
-      ansible.builtin.include_role:
-        name: cluster
-        tasks_from: load
   roles:
     - role: backup
-  post_tasks:
-    - name: End the load and judge
-      ansible.builtin.include_role:
-        name: cluster
-        tasks_from: judge
+
+- name: Try it
+  ansible.builtin.import_playbook: restore.yml

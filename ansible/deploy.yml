@@ -5,6 +5,7 @@
 #   ansible-playbook deploy.yml --check --diff        what it would change
 #   ansible-playbook deploy.yml --tags monitoring     only Prometheus, Alertmanager, Grafana
 #   ansible-playbook deploy.yml -e deploy_stop_all=yes   for changes that all nodes must make at the same time
+#   ansible-playbook deploy.yml -e paxosnode_backup=FILE  a new cluster that begins with this backup
 
 - name: Install and configure
   ansible.builtin.import_playbook: prepare.yml

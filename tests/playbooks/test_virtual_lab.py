@@ -5,6 +5,7 @@ Needs root, the Debian packages that `paxoslab` asks for, and Ansible (dependenc
 run in their order, on the same machines.
 """
 
+import base64
 import json
 import os
 import re
@@ -302,47 +303,6 @@ def test_a_node_whose_data_is_gone_or_not_its_own_is_not_started(run: Run) -> No
     assert (after["node1"], after["node3"]) == (before["node1"], before["node3"])
 
 
-def test_a_lost_disk_is_replaced(run: Run) -> None:
-    before = processes(run)
-    run("./paxoslab", "ssh", "node2", "sudo systemctl stop paxosnode && sudo rm -r /var/lib/paxosnode/data")
-    assert "none failed" in run(*playbook("replace", "--skip-tags", "monitoring", "-e", "replace_node=node2"))
-    after = processes(run)
-    assert (after["node1"], after["node3"]) == (before["node1"], before["node3"])
-    for name in after:  # and systemd takes none of them for one that stops
-        assert run("./paxoslab", "ssh", name, "systemctl is-active paxosnode").strip() == "active"
-
-
-def test_the_cluster_grows_and_shrinks_under_load(run: Run) -> None:
-    """The playbook itself judges what clients saw."""
-    before = processes(run)
-    run("./paxoslab", "up", "--nodes", "5", "--data-mb", "300")
-    for members in ("5", "3"):
-        output = run(*playbook("scale", "--skip-tags", "monitoring"), PAXOSLAB_MEMBERS=members)
-        assert "none failed" in output
-        told = run("./paxoslab", "ssh", "node1", "sudo paxosctl --config /etc/paxosnode/cluster.yml members")
-        assert f"{members} members" in told
-    assert processes(run) == before
-    assert "inactive" in run("./paxoslab", "ssh", "node5", "systemctl is-active paxosnode || true")
-
-
-def test_backups_are_made_and_tried_and_the_oldest_go(run: Run) -> None:
-    folder = "/var/backups/paxos-twisted"
-    run("./paxoslab", "ssh", "monitor", f"sudo install -D /dev/null {folder}/2001-01-01T000000Z.backup")
-    output = " ".join(run(*playbook("backup", "-e", "backup_keep=1")).split())
-    assert "is good: cluster virtual" in output
-    assert "the second cluster has the same state" in output
-    assert "none failed" in output
-    look = f"sudo ls {folder}; cat /var/lib/prometheus/node-exporter/*.prom"
-    told = r"\S+\.backup\s+paxos_backup_timestamp_seconds \d+\s+paxos_backup_tried_timestamp_seconds \d+"
-    assert re.fullmatch(told, run("./paxoslab", "ssh", "monitor", look).strip())
-
-
-def test_certificates_are_renewed_under_load(run: Run) -> None:
-    before = processes(run)
-    assert "none failed" in run(*playbook("renew"))
-    assert processes(run) == before
-
-
 @pytest.fixture
 def customer(run: Run) -> Iterator[None]:
     """Pays in all the time, and sees by each balance that nothing was lost or done twice."""
@@ -361,6 +321,50 @@ def customer(run: Run) -> Iterator[None]:
         yield
         is_over.set()
         paying.result()
+
+
+@pytest.mark.usefixtures("customer")
+def test_a_lost_disk_is_replaced(run: Run) -> None:
+    before = processes(run)
+    run("./paxoslab", "ssh", "node2", "sudo systemctl stop paxosnode && sudo rm -r /var/lib/paxosnode/data")
+    assert "none failed" in run(*playbook("replace", "--skip-tags", "monitoring", "-e", "replace_node=node2"))
+    after = processes(run)
+    assert (after["node1"], after["node3"]) == (before["node1"], before["node3"])
+    for name in after:  # and systemd takes none of them for one that stops
+        assert run("./paxoslab", "ssh", name, "systemctl is-active paxosnode").strip() == "active"
+
+
+@pytest.mark.usefixtures("customer")
+def test_the_cluster_grows_and_shrinks_under_load(run: Run) -> None:
+    """The playbook itself judges what clients saw."""
+    before = processes(run)
+    run("./paxoslab", "up", "--nodes", "5", "--data-mb", "300")
+    for members in ("5", "3"):
+        output = run(*playbook("scale", "--skip-tags", "monitoring"), PAXOSLAB_MEMBERS=members)
+        assert "none failed" in output
+        told = run("./paxoslab", "ssh", "node1", "sudo paxosctl --config /etc/paxosnode/cluster.yml members")
+        assert f"{members} members" in told
+    assert processes(run) == before
+    assert "inactive" in run("./paxoslab", "ssh", "node5", "systemctl is-active paxosnode || true")
+
+
+@pytest.mark.usefixtures("customer")
+def test_backups_are_made_and_tried_and_the_oldest_go(run: Run) -> None:
+    folder = "/var/backups/paxos-twisted"
+    run("./paxoslab", "ssh", "monitor", f"sudo install -D /dev/null {folder}/2001-01-01T000000Z.backup")
+    output = " ".join(run(*playbook("backup", "-e", "backup_keep=1")).split())  # it ends with restore.yml
+    assert "is good: cluster virtual" in output
+    assert "the second cluster has the same state" in output
+    assert output.count("none failed") == 2
+    look = f"sudo ls {folder}; cat /var/lib/prometheus/node-exporter/*.prom"
+    told = r"\S+\.backup\s+paxos_backup_timestamp_seconds \d+\s+paxos_backup_tried_timestamp_seconds \d+"
+    assert re.fullmatch(told, run("./paxoslab", "ssh", "monitor", look).strip())
+
+
+def test_certificates_are_renewed_under_load(run: Run) -> None:
+    before = processes(run)
+    assert "none failed" in run(*playbook("renew"))
+    assert processes(run) == before
 
 
 @pytest.mark.usefixtures("customer")
@@ -411,12 +415,25 @@ def test_the_lab_does_not_touch_other_networks(run: Run) -> None:
     assert ours and all("79-79" in trace or "79_79" in trace for trace in ours)
 
 
-def test_a_program_with_a_bug_is_found_out(run: Run, tmp_path: Path) -> None:
-    """One safety rule is switched off: repeated requests are executed again. Clients that lose answers repeat them."""
+def test_a_new_cluster_begins_with_a_backup(run: Run, tmp_path: Path) -> None:
+    """It gets the program with a bug that the next test needs, which saves a deployment."""
+    paxosctl = "sudo -i paxosctl --output json"
+    before = json.loads(run("./paxoslab", "ssh", "monitor", f"{paxosctl} backup /tmp/last.backup"))
+    backup = tmp_path / "last.backup"
+    backup.write_bytes(base64.b64decode(run("./paxoslab", "ssh", "monitor", "sudo base64 /tmp/last.backup")))
+    deploy = playbook("deploy", "--tags", "nodes", "-e", f"paxosnode_backup={backup}")
+    assert "Only a new cluster can begin with a backup" in " ".join(run(*deploy, code=2).split())
+    for name in ("node1", "node2", "node3"):
+        run("./paxoslab", "ssh", name, "sudo systemctl stop paxosnode && sudo rm -r /var/lib/paxosnode/data")
     broken = tmp_path / "broken"
     run(sys.executable, "tools/seeded_bug.py", "no-session-table", "--out", str(broken))
-    source = ("-e", f"cluster_source={broken}", "-e", f"cluster_build_dir={tmp_path / 'build'}")
-    run(*playbook("deploy", "--tags", "nodes", *source))
+    run(*deploy, "-e", f"cluster_source={broken}", "-e", f"cluster_build_dir={tmp_path / 'build'}")
+    after = json.loads(run("./paxoslab", "ssh", "monitor", f"{paxosctl} backup /tmp/again.backup"))
+    assert after["digest"] == before["digest"]
+
+
+def test_a_program_with_a_bug_is_found_out(run: Run, tmp_path: Path) -> None:
+    """One safety rule is switched off: repeated requests are executed again. Clients that lose answers repeat them."""
     words = ("-e", "crash_test_scenarios=lossy-clients", "-e", f"crash_test_folder={tmp_path / 'run'}")
     output = run(*playbook("failover_test", *words), code=2)
     assert "✗ each request took effect once" in output

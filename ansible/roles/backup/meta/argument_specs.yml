@@ -1,7 +1,7 @@
 ---
 argument_specs:
   main:
-    short_description: A timer that backs the cluster up.
+    short_description: A timer that backs the cluster up, or one that tries the newest backup.
     options:
       backup_folder:
         type: path

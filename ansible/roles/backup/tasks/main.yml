@@ -1,76 +1,55 @@
 ---
-- name: Install the scripts
+- name: Install the script
   ansible.builtin.copy:
-    src: "{{ item.name }}"
-    dest: "/usr/local/lib/{{ item.name }}"
+    src: "{{ backup_job.name }}"
+    dest: "/usr/local/lib/{{ backup_job.name }}"
     owner: root
     group: root
     mode: "0755"
-  loop: "{{ backup_jobs }}"
-  loop_control:
-    label: "{{ item.name }}"
 
-- name: Write their services
+- name: Write its service and its timer
   ansible.builtin.template:
-    src: job.service.j2
-    dest: "/etc/systemd/system/{{ item.name }}.service"
+    src: job.{{ item }}.j2
+    dest: "/etc/systemd/system/{{ backup_job.name }}.{{ item }}"
     owner: root
     group: root
     mode: "0644"
-  loop: "{{ backup_jobs }}"
-  loop_control:
-    label: "{{ item.name }}"
+  loop: [service, timer]
 
-- name: Write their timers
-  ansible.builtin.template:
-    src: job.timer.j2
-    dest: "/etc/systemd/system/{{ item.name }}.timer"
-    owner: root
-    group: root
-    mode: "0644"
-  loop: "{{ backup_jobs }}"
-  loop_control:
-    label: "{{ item.name }}"
-
-- name: Start the timers, and at every boot
+- name: Start the timer, and at every boot
   ansible.builtin.systemd_service:
-    name: "{{ item.name }}.timer"
+    name: "{{ backup_job.name }}.timer"
     enabled: true
     state: started
     daemon_reload: true
-  loop: "{{ backup_jobs }}"
-  loop_control:
-    label: "{{ item.name }}"
 
-- name: Back up now, and try the backup
-  ansible.builtin.systemd_service:
-    name: "{{ item.name }}.service"
-    state: started
-  changed_when: false
-  loop: "{{ backup_jobs }}"
-  loop_control:
-    label: "{{ item.name }}"
+- name: Begin a load
+  ansible.builtin.include_role:
+    name: cluster
+    tasks_from: load
 
-# The journal may get to know it a little later.
-- name: Read what they said
-  ansible.builtin.command:
-    argv:
-      - journalctl
-      - --unit={{ item.name }}.service
-      - --output=cat
-      - --lines=1
-      - --no-pager
-      - --quiet
-      - --grep=is good|was restored
+# The journal may get to know its last words a little later, so they are waited for.
+- name: Run it now
+  ansible.builtin.shell: |
+    since=$(date +%s.%6N)
+    systemctl start {{ backup_job.name }}.service; code=$?
+    journalctl --sync
+    journalctl --identifier={{ backup_job.name }} --since="@$since" --output=cat --no-pager --quiet
+    exit $code
   register: backup_said
-  until: backup_said.stdout | length > 0
-  retries: 10
-  delay: 1
   changed_when: false
-  loop: "{{ backup_jobs }}"
-  loop_control:
-    label: "{{ item.name }}"
+  failed_when: false
 
-- name: Show it
-  ansible.builtin.debug:
-    msg: "{{ backup_said.results | map(attribute='stdout') }}"
+- name: End the load and judge
+  ansible.builtin.include_role:
+    name: cluster
+    tasks_from: judge
+  # A backup is to be tried also when the cluster is gone.
+  when: cluster_load | bool or not backup_is_trial | default(false)
+
+- name: Give the verdict
+  ansible.builtin.assert:
+    that: backup_said.rc == 0
+    success_msg: "{{ backup_said.stdout_lines | select('search', backup_job.verdict) | join(' ') }}"
+    fail_msg: "{{ backup_job.what }} failed: {{ backup_said.stdout_lines[-5:] | join(' ') }}"
+  when: not ansible_check_mode

@@ -6,6 +6,18 @@
     cluster_found: "{{ dict(groups['paxosnodes'] | zip(groups['paxosnodes'] | map('extract', hostvars, ['cluster_machine', 'facts']))) }}"
   run_once: true
 
+- name: Check that a backup would overwrite nothing
+  ansible.builtin.assert:
+    that: cluster_with_data | length == 0
+    quiet: true
+    fail_msg: >-
+      Only a new cluster can begin with a backup, but there is data on {{ cluster_with_data | join(', ') }}. Nothing was
+      touched. If it is not needed, remove it with destroy.yml.
+  vars:
+    cluster_with_data: "{{ cluster_found | dict2items | selectattr('value.data.has_log') | map(attribute='key') }}"
+  when: paxosnode_backup | default('') | length > 0
+  run_once: true
+
 - name: Check what would change in the cluster
   ansible.builtin.fail:
     msg: |-

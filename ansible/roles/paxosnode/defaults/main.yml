@@ -6,3 +6,4 @@ paxosnode_watchdog: 10s
 paxosnode_memory_max: infinity
 paxosnode_ready_timeout: 60
 paxosnode_first_start: []
+paxosnode_backup: ""

@@ -32,3 +32,6 @@ argument_specs:
         type: list
         elements: str
         description: Hosts that begin with an empty disk although others have data. Say it on the command line only.
+      paxosnode_backup:
+        type: str
+        description: A backup on the controller, with which a new cluster begins. Say it on the command line only.

@@ -1,6 +1,10 @@
 ---
 # The first start of all nodes at once: alone, none could be ready.
 
+- name: Begin with a backup
+  ansible.builtin.include_tasks: restore.yml
+  when: paxosnode_backup | length > 0 and not ansible_check_mode
+
 - name: Make the data directory of a node that has never run
   ansible.builtin.command:
     argv:
