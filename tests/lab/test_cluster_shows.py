@@ -51,6 +51,11 @@ def test_a_short_soak_finds_nothing(tmp_path: Path, seed: int) -> None:
     assert counts["checked"] == counts["answered"] + counts["refused"] + counts["unknown"]
 
 
+def test_a_backup_is_compared_before_the_locks_in_it_end() -> None:
+    words = ("--rounds", 1, "--seed", 1, "--kind", "freeze follower", "--application", "kv", "--output", "json")
+    assert "a restored backup has the state of the cluster" in succeed("paxoscluster", "soak", *words)
+
+
 SABOTAGE = [
     pytest.param(
         """

@@ -102,8 +102,8 @@ def restored(config: Config, directory: Path, ahead: int = 0) -> tuple[str, str]
         ClusterError: one of them cannot be made.
     """
 
-    def back_up(config: Path, file: Path) -> str:
-        told = msgspec.json.decode(paxosctl(config, "--output", "json", "backup", file, ahead=ahead))
+    def back_up(config: Path, file: Path, *words: str) -> str:
+        told = msgspec.json.decode(paxosctl(config, "--output", "json", "backup", file, *words, ahead=ahead))
         return str(told["digest"])
 
     shared = config.shared
@@ -116,6 +116,11 @@ def restored(config: Config, directory: Path, ahead: int = 0) -> tuple[str, str]
             shutil.rmtree(folder / "cluster/data")
             paxosctl(second.config_path, "restore", folder / "first.backup", "all", ahead=ahead)
             second.ahead = dict.fromkeys(second.members, ahead)
+            # One node alone decides nothing. With a majority the state would go on at once: locks end, auctions close.
+            first = second.members[0]
+            second.start(first)
+            second.until(lambda: isinstance(second.statuses()[first], NodeStatus), PATIENCE_S, "no node answers")
+            restored = back_up(second.config_path, folder / "second.backup", "--stale")
             second.start()
             second.wait_ready()
-            return digest, back_up(second.config_path, folder / "second.backup")
+            return digest, restored
