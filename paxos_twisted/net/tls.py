@@ -14,6 +14,7 @@ executed, as in our systemd unit.
 # (Failure has no annotations)
 
 import ssl
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -50,10 +51,10 @@ STRANGER_RECORD_BYTES: Final = 128
 SMALL_RECORD_BYTES: Final = 1024
 SMALL_RECORDS_MAX: Final = 64
 """So many small records of a client are read since the node has last told it something. One read may bring 3000, each
-with a single byte. Further ones stand in line with the handshakes, …"""
+with a single byte. For as many more it has to stand in line, …"""
 
-SMALL_RECORDS_AT_ONCE: Final = 8
-"""… and so many are read each time."""
+SMALL_RECORDS_S: Final = 0.002
+"""… and one connection goes on in this time."""
 
 HANDSHAKES_AT_ONCE: Final = 4
 """So many halves of handshakes a node does in one turn: each takes up to 1 ms, before the other side has proved
@@ -65,40 +66,49 @@ class TlsError(Exception):
 
 
 class Handshakes:
-    """Those who prove their names to a node, one after the other: nobody else waits until all of them have done so."""
+    """Those who prove their names to a node, one after the other: nobody else waits until all of them have done so.
+    Those who send many small records stand in a slower line."""
 
     def __init__(self, clock: Clock) -> None:
         self.churn = Churn(clock)
         self._clock = clock
-        self._waiting: dict[Encrypted, None] = {}  # a set that keeps its order
+        self._waiting: deque[Encrypted] = deque()
         self._left = HANDSHAKES_AT_ONCE
+        self._slow: dict[Encrypted, None] = {}  # a set that keeps its order; a timer runs while it is not empty
 
     def add(self, connection: "Encrypted") -> None:
-        """Go on with a connection when it is its turn. Until then it is not read."""
+        """Go on with the handshake of a connection when it is its turn. Until then it is not read."""
+        self._waiting.append(connection)
         if self._left:
-            self._spend()
-            connection.on_turn()
+            self._next()
         else:
-            self.add_later(connection)
+            connection.transport.pauseProducing()
 
-    def add_later(self, connection: "Encrypted") -> None:
-        """The same, but not now."""
-        if self._left == HANDSHAKES_AT_ONCE:
-            self._spend()
-        self._waiting[connection] = None
+    def slow_down(self, connection: "Encrypted") -> None:
+        """The same with its small records."""
+        if not self._slow:
+            self._clock.callLater(SMALL_RECORDS_S, self._next_slow)
+        self._slow[connection] = None
         connection.transport.pauseProducing()
 
-    def _spend(self) -> None:
+    def _next_slow(self) -> None:
+        connection = next(iter(self._slow))
+        del self._slow[connection]
+        if self._slow:
+            self._clock.callLater(SMALL_RECORDS_S, self._next_slow)
+        connection.take_more()
+
+    def _next(self) -> None:
         if self._left == HANDSHAKES_AT_ONCE:
             self._clock.callLater(0, self._begin_turn)
         self._left -= 1
+        self._waiting.popleft().go_on()
 
     def _begin_turn(self) -> None:
         self._left = HANDSHAKES_AT_ONCE
         while self._waiting and self._left:
-            connection = next(iter(self._waiting))
-            del self._waiting[connection]
-            self.add(connection)
+            self._waiting[0].transport.resumeProducing()
+            self._next()
 
 
 class Encrypted(Protocol):
@@ -159,7 +169,12 @@ class Encrypted(Protocol):
             return
         if self._is_closing or self._trouble:
             return
-        records, self._small_records = [], 0
+        self._small_records = 0
+        if 0 < len(data) <= RECORD_BYTES:  # nearly always
+            self._tls.write(data)
+            self.transport.write(self._outgoing.read())
+            return
+        records = []
         for at in range(0, len(data), RECORD_BYTES):
             self._tls.write(data[at : at + RECORD_BYTES])
             records.append(self._outgoing.read())
@@ -178,7 +193,7 @@ class Encrypted(Protocol):
         """Do so again."""
         self._is_paused = False
         if self._is_behind and self._handshakes is not None:
-            self._handshakes.add_later(self)
+            self._handshakes.slow_down(self)
         else:
             self.transport.resumeProducing()
 
@@ -212,6 +227,17 @@ class Encrypted(Protocol):
     def dataReceived(self, data: bytes) -> None:
         if self._trouble or self._is_closing:
             return
+        if self.is_let_in and not self._came and self._small_records < SMALL_RECORDS_MAX:
+            size = len(data) - HEAD_BYTES
+            if 0 < size <= RECORD_BYTES and data[3] << 8 | data[4] == size:  # nearly always: one whole record
+                self._incoming.write(data)
+                if part := self._read():
+                    self._small_records += size < SMALL_RECORD_BYTES
+                    self._data_bytes += size
+                    self.inner.dataReceived(part)
+                    return
+                self._count_empty(max(size, EMPTY_RECORD_BYTES))
+                data = b""
         if not self._is_begun and self._handshakes is not None:
             self._is_begun = True
             if not data.startswith(HELLO):
@@ -224,11 +250,11 @@ class Encrypted(Protocol):
         else:
             self.go_on()
 
-    def on_turn(self) -> None:
-        """It has stood in line."""
+    def take_more(self) -> None:
+        """It has stood in line with its small records."""
         if not self._is_paused:
             self.transport.resumeProducing()
-            self._small_records = min(self._small_records, SMALL_RECORDS_MAX - SMALL_RECORDS_AT_ONCE)
+            self._small_records = 0
             self.go_on()
 
     def go_on(self) -> None:
@@ -242,7 +268,7 @@ class Encrypted(Protocol):
             if size < SMALL_RECORD_BYTES:
                 if self._small_records >= SMALL_RECORDS_MAX and self._handshakes and self.who and self.who.kind != NODE:
                     self._is_behind = True
-                    self._handshakes.add_later(self)
+                    self._handshakes.slow_down(self)
                     break
                 self._small_records += 1
             self._incoming.write(came[at : at + size])
@@ -254,14 +280,17 @@ class Encrypted(Protocol):
                 self._data_bytes += len(part)
                 if self.is_let_in or self.who is not GUEST:
                     continue
-            self._empty_bytes += STRANGER_RECORD_BYTES if part else max(size, EMPTY_RECORD_BYTES)
-            if self._empty_bytes > EMPTY_BYTES_MAX + self._data_bytes // 1000:
-                self._trouble = self._trouble or "it sends many records with little or nothing in them"
+            self._count_empty(STRANGER_RECORD_BYTES if part else max(size, EMPTY_RECORD_BYTES))
         self._came = came[at:]
         if parts:
             self.inner.dataReceived(b"".join(parts))
         if self._trouble and not self._is_lost:
             self.transport.loseConnection()
+
+    def _count_empty(self, size: int) -> None:
+        self._empty_bytes += size
+        if self._empty_bytes > EMPTY_BYTES_MAX + self._data_bytes // 1000:
+            self._trouble = self._trouble or "it sends many records with little or nothing in them"
 
     def _read(self) -> bytes:
         try:

@@ -295,12 +295,14 @@ def test_any_number_of_small_records_may_come_in_any_pieces(certs: Path) -> None
     said = connection.wires[0].waiting
     for at in range(0, len(said), 7):
         connection.ends[1].dataReceived(said[at : at + 7])
-        clock_of(connection).advance(0)
+        let_time_pass(connection)
     assert (server.heard, server.lost) == (SECRET + 3000 * b".", "")
 
 
-def clock_of(connection: Talk) -> Any:
-    return connection.ends[1]._handshakes.churn.clock
+def let_time_pass(connection: Talk) -> None:
+    clock = connection.ends[1]._handshakes.churn.clock
+    while clock.getDelayedCalls():
+        clock.advance(1)
 
 
 @pytest.mark.parametrize(("name", "is_slowed"), [("ann", True), ("node-2", False)])
@@ -314,11 +316,11 @@ def test_no_client_fills_a_turn_with_small_records(certs: Path, name: str, is_sl
     heard = server.heard
     assert (len(heard) <= SMALL_RECORDS_MAX) is wire.is_paused is is_slowed
     accepted.pauseProducing()
-    clock_of(connection).advance(0)
+    let_time_pass(connection)
     assert (server.heard, wire.is_paused) == (heard, True), "a protocol that has paused gets nothing"
     accepted.resumeProducing()
     assert wire.is_paused is is_slowed
-    clock_of(connection).advance(0)
+    let_time_pass(connection)
     assert (server.heard, wire.is_paused) == (said, False)
 
 
@@ -329,9 +331,23 @@ def test_but_not_from_a_guest_until_he_is_let_in(certs: Path, is_let_in: bool) -
     for _ in range(300):
         connection.ends[0].write(b".")
     connection.go_on()
-    clock_of(connection).advance(0)
+    let_time_pass(connection)
     connection.go_on()
     assert server.lost == ("" if is_let_in else "it sends many records with little or nothing in them")
+
+
+def test_records_that_come_one_by_one_are_counted_too(certs: Path) -> None:
+    _, server, connection = talk(certs / "ann.crt", certs / "node-1.crt")
+    (dialled, accepted), server.heard = connection.ends, b""
+    accepted.is_let_in = True
+    for _ in range(2 * SMALL_RECORDS_MAX):
+        dialled.write(b".")
+        connection.go_on()
+    assert 0 < len(server.heard) <= SMALL_RECORDS_MAX
+    let_time_pass(connection)
+    accepted.write(b"an answer")
+    accepted.dataReceived(b"\x17\3\3\0\x20" + bytes(32))
+    assert (len(server.heard), connection.wires[1].is_closing) == (2 * SMALL_RECORDS_MAX, True)
 
 
 def test_the_buffers_of_tls_stay_small(certs: Path) -> None:
