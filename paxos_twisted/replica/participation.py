@@ -288,6 +288,8 @@ class Participation:
             peer.problem = f"node {node} begins with another state: restore the same backup at all nodes"
         elif told.founders and not self._began_with(told.founders):
             peer.problem = f"node {node} has begun a cluster of this name with other data directories"
+        elif missing and told.answered != self.process:
+            peer.accepted = ""  # it may have been on its way since before this process: wait for an answer
         elif missing:
             peer.problem = (
                 f"node {node} comes with an older data directory: {missing}, so it may have forgotten promises"

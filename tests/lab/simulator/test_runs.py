@@ -69,6 +69,11 @@ def test_the_only_disk_that_has_a_seal_is_not_erased() -> None:
     assert not run_seed(4028, plan=plan).error
 
 
+def test_a_late_introduction_shuts_nobody_out() -> None:
+    """It is from before its node took part, and is the first one that a peer hears after its restart."""
+    assert not run_seed(638, world=World("epaxos")).error
+
+
 def test_plans_reach_the_corners() -> None:
     plans = [draw_plan(seed) for seed in range(300)]
     assert {plan.nodes for plan in plans} == {3, 5, 7}
