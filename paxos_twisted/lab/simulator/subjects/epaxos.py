@@ -404,15 +404,14 @@ class EPaxosInvariants(PartialOrderInvariants):
             )
 
     def _find_decisions(self, node: NodeId) -> None:
-        """A node that is alone may execute what it decided before it has told anybody, and before its disk knows."""
-        for where, begun in self.begun.items():
+        """A node that is alone may execute what it decided before it has told anybody, and before its disk knows.
+        Not on the fast path: only the owner's record decides there. Without it a recovery may choose a no-op."""
+        for where in self.begun:
             if where in self.decided:
                 continue
             values = {value for votes in self.accepts.get(where, {}).values() for value in votes.values()}
-            if self.owner(where[0]) == node:
-                values.add(Value(begun.deps, begun.seq, False))
             for value in values:
-                if self._deciding_ballot(where, value) is not None:
+                if self._deciding_ballot(where, value) not in (None, FAST):
                     self.decide(node, where, value)
                     break
 
