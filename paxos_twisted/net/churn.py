@@ -50,6 +50,7 @@ HELLO: Final = b"\x16"
 """Every TLS connection begins with it. Our frames begin with 0, HTTP with a letter."""
 
 CHECK: Final = re.compile(rb"(GET|HEAD) /(livez|readyz)[ ?]")
+"""A health check in clear text begins with this."""
 
 CHECK_WAIT_S: Final = 0.25
 """Of a health check from such an address: a hundred that ask without a pause get 400 answers a second."""
@@ -89,15 +90,15 @@ class Churn:
             max(self._waiting.values(), key=len)[0].give_way()
 
     def remove(self, host: str, waiting: "Waiting") -> None:
-        """It waits no more."""
+        """Take a connection out of the line of its address."""
         self._waiting[host].remove(waiting)
 
     def is_good(self, ticket: str) -> bool:
-        """Whether there is one, which was not shown here before."""
+        """Whether this ticket of `Papers.ticket_in` is unused at this node. An empty one is never good."""
         return bool(ticket) and ticket not in self._used
 
     def use(self, ticket: str) -> bool:
-        """The same, and it is good no more."""
+        """Use a ticket up. Returns whether it was good."""
         if not self.is_good(ticket):
             return False
         self._used[ticket] = None
@@ -146,7 +147,7 @@ class Waiting(Protocol):
         self._leave()
 
     def give_way(self) -> None:
-        """Too many wait."""
+        """Make room, because too many wait: a health check goes in, any other connection is closed."""
         if self._check is not None:
             self.go_in()
         else:
