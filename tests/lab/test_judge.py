@@ -90,6 +90,38 @@ def test_the_shortest_contradiction_of_a_store(calls: list[Call], shown: list[in
     assert numbers(LinKv(Random(1)), [*NOISE, *calls]) == shown
 
 
+def stale_store(seed: int) -> list[Call]:
+    """Four clients ask two nodes at random times. The second node often misses what the first one has done."""
+    rng = Random(seed)
+    moments = []
+    for client in range(4):
+        ended = 0
+        for _ in range(10):
+            begun = ended + rng.randint(1, 1000)
+            done = begun + rng.randint(1, 2000)
+            ended = done + rng.randint(1, 2000)
+            moments.append((done, begun, ended, client % 2))
+    held, calls = [1, 1], [write(1, -2, -1, 1)]
+    for number, (_, begun, ended, node) in enumerate(sorted(moments), 2):
+        if rng.random() < 0.7:
+            held[node] = held[0]
+        kind, old = rng.choice((read, write, cas)), rng.choice(held)
+        if kind is read:
+            calls.append(read(number, begun, ended, held[node]))
+        elif kind is cas and old != held[node]:
+            calls.append(cas(number, begun, ended, old, number, code=22))
+        else:
+            calls.append(cas(number, begun, ended, old, number) if kind is cas else write(number, begun, ended, number))
+            held[node] = number
+    return sorted(calls, key=lambda one: one.begun_ns)
+
+
+def test_most_stories_are_short() -> None:
+    """Not all can be: some contradictions need many requests that were open at the same time."""
+    lengths = [len(numbers(LinKv(Random(1)), stale_store(seed))) for seed in range(30)]
+    assert sum(1 <= length <= 5 for length in lengths) >= 27
+
+
 def test_a_missing_key_may_be_called_different() -> None:
     assert numbers(LinKv(Random(1)), [cas(1, 1, 2, 5, 6, code=22)]) == []
 
@@ -218,7 +250,7 @@ def test_right_and_wrong_stores_in_three_languages(tmp_path: Path) -> None:
     for one in submissions:
         [trial] = one["trials"]
         assert one["points"] == (not trial["history"]) == (not trial["messages"]) == programs[one["program"]]
-        assert len(trial["history"]) <= 5, "a short story"
+        assert len({told["body"]["key"] for told in trial["history"]}) <= 1, "the story is about one key"
         assert (trial["film"] is None) == programs[one["program"]]
     if CHROMIUM is not None:
         film = next(trial["film"] for one in submissions for trial in one["trials"] if trial["film"])
