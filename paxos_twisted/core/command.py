@@ -66,9 +66,12 @@ class Barrier(msgspec.Struct, array_like=True, tag=0, frozen=True, gc=False, for
     seq: ClassVar[int] = 0
     op: ClassVar[None] = None
 
+    oldest: int = 0
+    """Sessions that have been silent since before this generation expire."""
 
-BARRIER = msgspec.msgpack.encode(Barrier())
-"""As bytes."""
+
+BARRIER = msgspec.msgpack.encode(Barrier())[:2]
+"""What its bytes begin with."""
 
 
 class Seat(msgspec.Struct, array_like=True, frozen=True, gc=False, forbid_unknown_fields=True):

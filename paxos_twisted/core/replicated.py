@@ -13,7 +13,7 @@ from paxos_twisted.core.application import Application
 from paxos_twisted.core.command import CLIENT_ID_MAX, Barrier, Command, Seal, Series, UserChange, array_of, request_type
 from paxos_twisted.core.events import ApplicationFailed, failure_text
 from paxos_twisted.core.owners import Owners
-from paxos_twisted.core.sessions import FAILED, FORBIDDEN, GENERATIONS_KEPT, KEPT, Refusal, Sessions
+from paxos_twisted.core.sessions import FAILED, FORBIDDEN, KEPT, Refusal, Sessions
 from paxos_twisted.core.table import Note, Parts, Rows, undo
 from paxos_twisted.core.users import Users, user_of
 from paxos_twisted.limits import LIMITS, Limits
@@ -372,7 +372,7 @@ class ReplicatedState:
             elif isinstance(command, Barrier):
                 self.noops += 1
                 self._since_barrier = 0
-                sessions.end_generation()
+                sessions.end_generation(command.oldest, self.applied + len(results))
                 self.owners.weigh()
                 self._weigh()
             elif isinstance(command, Seal):
@@ -414,9 +414,13 @@ class ReplicatedState:
         """A generation of sessions should end: somebody should propose a barrier."""
         if self.is_ordered:
             return False
-        length = max(self.sessions.expiry_slots // GENERATIONS_KEPT, 1)
         has_changed = self._is_too_large() is not self.is_full
-        return self._since_barrier >= length or self.sessions.wants_barrier or has_changed
+        return self._since_barrier >= self.sessions.step_slots or self.sessions.wants_barrier or has_changed
+
+    @property
+    def barrier(self) -> bytes:
+        """The command that this replica would propose for that."""
+        return msgspec.msgpack.encode(Barrier(self.sessions.oldest))
 
     @property
     def wants_weighing(self) -> bool:

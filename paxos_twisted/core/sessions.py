@@ -25,7 +25,9 @@ Where replicas apply commands in different orders (only those that interfere hav
 all share. There a *generation* takes the place of the slot: the number of barriers applied so far. A barrier is a
 logged command that interferes with everything, so all replicas have applied the same commands before it. Sessions are
 stamped with generations, go at barriers only, and leave a horizon one above their last generation, so that a birth in
-that very generation counts as "may have been there before", too.
+that very generation counts as "may have been there before", too. Generations say nothing of time:
+whoever opens many sessions makes them short. So the replica that proposes a barrier says which of them have expired, by
+its own count of slots.
 
 A number belongs to one operation: beside each answer stands the checksum of what was asked (`mark`), and whoever uses
 the number for something else is told so, instead of getting the answer to another question. An operation that failed
@@ -35,7 +37,7 @@ Most sessions belong to clients that are gone. Their answers are kept *packed*, 
 until such a client speaks again: a hundred answers need a tenth of the memory then.
 """
 
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable
 from itertools import islice
 from typing import Any, Final, Generic, Self, TypeVar
@@ -53,11 +55,8 @@ Result = TypeVar("Result")
 
 _encode = msgspec.msgpack.Encoder().encode
 
-GENERATIONS_KEPT = 8
-"""A session goes after so many generations of silence."""
-
-SESSIONS_OPENED_MAX = 8192
-"""New sessions between two barriers, before one is asked for: they add so many rows to the table at most, roughly."""
+EXPIRY_STEPS = 8
+"""So many barriers are asked for within the slots after which a session expires."""
 
 PACKED_AFTER = 100_000
 """Slots of silence after which a session is packed, or a hundredth of those after which it expires, if that is less."""
@@ -143,8 +142,6 @@ def _copy(row: Any) -> Any:
 class Sessions:
     """The session table. `find` before a command is applied, `store` after it; or `claim`, if that does."""
 
-    __slots__ = ("_answers", "_packed_after", "_plain", "expiry_slots", "in_generations", "limits", "opened", "table")
-
     def __init__(
         self,
         result_type: Any,
@@ -166,7 +163,9 @@ class Sessions:
         """Stamps are generations; `end_generation` is called instead of `expire`."""
         self._plain = plain
         self.opened = 0
-        """Sessions opened since the last barrier, or the start."""
+        """New sessions that no barrier has made up for."""
+        self.step_slots = max(expiry_slots // EXPIRY_STEPS, 1)
+        self._steps: deque[tuple[int, int]] = deque(maxlen=EXPIRY_STEPS + 1)  # slot, generation; of this replica alone
 
     def mark_of(self, command: Command[Any] | Series[Any]) -> int:
         """What tells the command's operation from others."""
@@ -299,18 +298,25 @@ class Sessions:
 
     @property
     def wants_barrier(self) -> bool:
-        """So many sessions were opened that some should go."""
-        return self.opened >= SESSIONS_OPENED_MAX
+        """So many sessions were opened that some should go. A barrier looks at twice as many, or they pile up."""
+        return self.opened >= self.limits.sessions_visited // 2
 
-    def end_generation(self) -> None:
-        """A barrier was applied: remove what was silent for GENERATIONS_KEPT generations, and what is too much. Where
-        there are many sessions, only from the next parts of the table."""
+    @property
+    def oldest(self) -> int:
+        """Sessions that were last active before this generation have been silent for `expiry_slots`."""
+        return self._steps[0][1] if len(self._steps) > EXPIRY_STEPS else 0
+
+    def end_generation(self, oldest: int, slot: int) -> None:
+        """A barrier was applied, here behind `slot`: remove what has been silent since before generation `oldest`, and
+        what is too much. Where there are many sessions, only from the next parts of the table."""
         assert self.in_generations
-        self.opened = 0
+        self.opened = max(self.opened - self.limits.sessions_visited // 2, 0)
         key = -1 - self.limits.shards
         generation = self.generation + 1
         self.table.writable(self.table.place_of(key))[key] = generation
-        key, visited, oldest = -3 - self.limits.shards, 0, generation - GENERATIONS_KEPT
+        if not self._steps or slot >= self._steps[-1][0] + self.step_slots:
+            self._steps.append((slot, generation))
+        key, visited = -3 - self.limits.shards, 0
         first = self._common(key)
         for step in range(self.limits.shards):
             index = (first + step) % self.limits.shards

@@ -13,7 +13,6 @@ from typing import Any, cast, get_args
 import msgspec
 
 from paxos_twisted.core.command import (
-    BARRIER,
     WEIGH,
     Command,
     Run,
@@ -672,7 +671,7 @@ class Driver:
 
     def _propose_barrier_if_due(self) -> None:
         """End a generation of sessions, or weigh the users: one replica after the other may, so that few do at once."""
-        wanted = BARRIER if self.state.wants_barrier else WEIGH if self.state.wants_weighing else None
+        wanted = self.state.barrier if self.state.wants_barrier else WEIGH if self.state.wants_weighing else None
         if wanted is None:
             self._barrier_ms = None
             return

@@ -1,12 +1,14 @@
 """Sessions where replicas apply commands in different orders: counted in generations, and gone at barriers only."""
 
+from collections.abc import Iterable
+
 import msgspec
-import pytest
 
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp
 from paxos_twisted.core import sessions
-from paxos_twisted.core.command import BARRIER, Barrier, Command, array_of
+from paxos_twisted.core.command import Barrier, Command, array_of
 from paxos_twisted.core.replicated import ENGINE_PART, ReplicatedState, is_refusal
+from paxos_twisted.core.users import session_id
 from paxos_twisted.limits import LIMITS, Limits
 
 
@@ -19,7 +21,7 @@ def command(client: int, seq: int = 1, birth: int = 0, account: int = 1) -> Comm
 
 
 def run(one: ReplicatedState, *commands: object) -> list[object]:
-    raw = b"".join(BARRIER if isinstance(each, Barrier) else msgspec.msgpack.encode(each) for each in commands)
+    raw = b"".join(map(msgspec.msgpack.encode, commands))
     return one.apply(one.applied + 1, one.decoder.decode(array_of(raw, len(commands))))
 
 
@@ -50,30 +52,46 @@ def test_where_there_is_one_order_positions_count_as_before() -> None:
     assert not ordered.wants_barrier
 
 
-def test_a_session_goes_after_generations_of_silence_and_its_late_retry_is_refused() -> None:
-    one = state()
+def busy(one: ReplicatedState, commands: Iterable[Command[BankOp]]) -> None:
+    """Apply them, and a barrier whenever the replica wants one."""
+    for each in commands:
+        run(one, msgspec.structs.replace(each, birth=one.birth))
+        if one.wants_barrier:
+            one.apply(one.applied + 1, one.decoder.decode(array_of(one.barrier, 1)))
+
+
+def test_a_flood_of_sessions_neither_ends_those_of_others_nor_grows_the_table() -> None:
+    limits = Limits(shards=32, sessions_per_shard=8, sessions_visited=64)
+    one, ann = state(limits=limits), session_id(1, 7)
+    one.sessions.store(0, command(ann), "done")
+    busy(one, (command(session_id(2, number)) for number in range(10_000)))
+    assert one.birth > 100
+    assert one.sessions.table.parts[ann % 32][ann].active == 0
+    assert len(one.sessions) <= 2 * 32 * 8
+
+
+def test_a_session_goes_after_slots_of_silence_and_its_late_retry_is_refused() -> None:
+    one = state(expiry=80)
     (first,) = run(one, command(7))
-    run(one, *(Barrier() for _ in range(sessions.GENERATIONS_KEPT)))
+    busy(one, (command(9, seq) for seq in range(1, 80)))
     (again,) = run(one, command(7))
     assert again == first
-    run(one, Barrier())
-    assert len(one.sessions) == 0
+    busy(one, (command(9, seq) for seq in range(80, 120)))
+    assert len(one.sessions) == 1
     (refused,) = run(one, command(7))
     assert is_refusal(refused)
     assert len(run(one, command(8, birth=one.birth))) == 1
-    assert len(one.sessions) == 1
+    assert len(one.sessions) == 2
 
 
 def test_one_barrier_looks_at_a_bounded_number_of_sessions() -> None:
     table = sessions.Sessions(str, 10**6, in_generations=True, limits=Limits(sessions_visited=100))
     for client in range(3 * LIMITS.shards):
         table.store(0, command(client), "done")
-    for _ in range(sessions.GENERATIONS_KEPT):
-        table.end_generation()
     counts = []
     while len(table):
         before = len(table)
-        table.end_generation()
+        table.end_generation(1, 0)
         counts.append(before - len(table))
     assert max(counts) <= 100 + 3
     assert len(counts) <= 3 * LIMITS.shards // 100 + 2
@@ -83,7 +101,7 @@ def test_a_session_born_in_the_last_generation_of_the_evicted_one_is_taken_for_i
     """Birth and last activity may be the same generation: the horizon lies one above."""
     one = state()
     run(one, command(7, birth=0))
-    run(one, *(Barrier() for _ in range(sessions.GENERATIONS_KEPT + 1)))
+    run(one, Barrier(oldest=1))
     (refused,) = run(one, command(7, seq=2, birth=0))
     assert is_refusal(refused)
 
@@ -100,15 +118,14 @@ def test_a_full_part_of_the_table_is_trimmed_at_the_barrier_and_not_before() -> 
     assert digest(one) == digest(other)
 
 
-def test_a_barrier_is_wanted_after_enough_commands_or_new_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
-    one = state(expiry=sessions.GENERATIONS_KEPT * 5)
+def test_a_barrier_is_wanted_after_enough_commands_or_new_sessions() -> None:
+    one = state(expiry=sessions.EXPIRY_STEPS * 5, limits=Limits(sessions_visited=4))
     run(one, *(command(1, seq) for seq in range(1, 5)))
     assert not one.wants_barrier
     run(one, command(1, 5))
     assert one.wants_barrier
     run(one, Barrier())
     assert not one.wants_barrier
-    monkeypatch.setattr(sessions, "SESSIONS_OPENED_MAX", 2)
     run(one, command(2), command(3))
     assert one.wants_barrier
 

@@ -220,7 +220,7 @@ class EPaxosInvariants(PartialOrderInvariants):
         known = self.begun.get(where)
         if known is None:
             for raw in split_run(begun.body, begun.size):
-                if raw not in (BARRIER, WEIGH):
+                if raw[:2] != BARRIER and raw != WEIGH:
                     self.check_sent(raw, f"instance {where}")
             self.begun[where] = begun
         elif known != begun:
