@@ -3,6 +3,7 @@
     certs/ca.crt                     whom to trust
     certs/ca.key             0600    signs; it is needed where certificates are made, and never on another machine
     certs/ca.dates                   when it has made certificates for whom, so that each can be taken back
+    certs/ca.revoked                 the nodes that nobody is to believe any more
     certs/node-1.crt, .key   0600    of each node
     certs/operator.crt, .key 0600    of whoever has made the cluster
 

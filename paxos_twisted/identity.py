@@ -18,7 +18,7 @@ import secrets
 import ssl
 import stat
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -49,6 +49,9 @@ SERIAL_BITS: Final = 64
 
 DATES: Final = f"{AUTHORITY}.dates"
 """The file with a line for each certificate that was made: its name and that date, be it right or wrong."""
+
+REVOKED: Final = f"{AUTHORITY}.revoked"
+"""The file with a line for each node whose certificate was taken back, such as "node-4". There may be none."""
 
 DAY_S: Final = 86_400
 NODE_GRACE_S: Final = 30 * DAY_S
@@ -117,6 +120,8 @@ class Papers(NamedTuple):
     accepts: ssl.SSLContext
     """The other side may show a certificate, or be a GUEST."""
     ticket_key: bytes = b""
+    revoked: frozenset[str] = frozenset()
+    """Nodes that we do not believe any more, by `Who.name`."""
 
     def ticket(self, nonce: str = "") -> str | None:
         """A new one, for the place of the server's name in the first message of TLS; None: this is a user.
@@ -155,11 +160,13 @@ class Papers(NamedTuple):
         """The same of somebody whom we have dialled: `node`, or any node.
 
         Raises:
-            Stranger: it is another one, or a user, or nobody of this cluster.
+            Stranger: it is another one, or a user, or nobody of this cluster; or its certificate was taken back.
         """
         who = self.recognise(certificate)
         if who.kind != NODE or who.name != str(node or who.name):
             raise Stranger(f"it is {visible(str(who))}, not {'a node' if node is None else f'node {node}'}")
+        if who.name in self.revoked:
+            raise Stranger(f"it is {who}, whose certificate was taken back")
         return who
 
     @property
@@ -197,6 +204,20 @@ def dates_of(folder: Path, name: str) -> list[int]:
     except OSError:
         return []
     return sorted(map(int, re.findall(rf"^{re.escape(name)} (\d{{1,14}})$", text, re.MULTILINE)))
+
+
+def _revoked_in(folder: Path) -> frozenset[str]:
+    """The nodes whose certificates were taken back, as far as the folder tells.
+
+    Raises:
+        IdentityError: the file is there, and cannot be read.
+    """
+    try:
+        return frozenset(re.findall(rf"\b{NODE}-(\d+)", (folder / REVOKED).read_text("ascii", "replace")))
+    except FileNotFoundError:
+        return frozenset()
+    except OSError as error:
+        raise IdentityError(f"{folder / REVOKED} cannot be read: {error.strerror}") from error
 
 
 def end_of(certificate: Certificate) -> float:
@@ -270,6 +291,10 @@ class Identity:
                 self.on_trouble(warning)
         return self._papers
 
+    def revoke(self, nodes: Iterable[int]) -> None:
+        """A node has told us that the certificates of these were taken back."""
+        self._papers = self._papers._replace(revoked=self._papers.revoked.union(map(str, nodes)))
+
 
 def _successor(old: Papers) -> Papers:
     """What stands in the same files now, unless others would refuse it in place of the old one."""
@@ -278,7 +303,7 @@ def _successor(old: Papers) -> Papers:
         raise IdentityError(f"{new.file} names {visible(str(new.who))}, not {old.who}")
     if new.ends_s < min(old.ends_s, time.time()):
         raise IdentityError(new.warning)
-    return new
+    return new._replace(revoked=old.revoked | new.revoked)
 
 
 def my_identity(folder: Path, given: str | None = None) -> Identity:
@@ -363,10 +388,11 @@ def read(file: Path) -> Papers:
         accepts.verify_mode = ssl.CERT_OPTIONAL
     except (ssl.SSLError, ValueError) as error:
         raise IdentityError(f"{authority} holds no certificate") from error
+    revoked = _revoked_in(file.parent)
     if is_guest:
         names: Any = dials.get_ca_certs()[0].get("subjectAltName", ())
         cluster = dict(names).get("URI", "").removeprefix("spiffe://")
-        return Papers(file, Who(cluster, *GUEST[1:]), math.inf, dials, accepts)
+        return Papers(file, Who(cluster, *GUEST[1:]), math.inf, dials, accepts, revoked=revoked)
     try:
         for context in dials, accepts:
             context.load_cert_chain(file, key, password=b"")  # else it would ask at the terminal, and wait
@@ -384,7 +410,7 @@ def read(file: Path) -> Papers:
     who = who_in(certificate)
     if who is None:
         raise IdentityError(f"{file} names neither a node nor a user of a cluster")
-    return Papers(file, who, end_of(certificate), dials, accepts, ticket_key)
+    return Papers(file, who, end_of(certificate), dials, accepts, ticket_key, revoked)
 
 
 def _context(kind: int, authority: Path) -> ssl.SSLContext:
@@ -416,7 +442,7 @@ def _seen_by_itself(dials: ssl.SSLContext, accepts: ssl.SSLContext) -> Certifica
 def _stamps(file: Path) -> list[tuple[int, ...] | None]:
     """What changes when the files do, or who may read them."""
     stamps: list[tuple[int, ...] | None] = []
-    for part in file, file.with_suffix(".key"), file.with_name(f"{AUTHORITY}.crt"):
+    for part in file, file.with_suffix(".key"), file.with_name(f"{AUTHORITY}.crt"), file.with_name(REVOKED):
         try:
             found = part.stat()
             stamps.append((found.st_ctime_ns, found.st_ino, found.st_mode))

@@ -1,6 +1,6 @@
 """One TCP connection to one node: handshake, frames, and the three ways in which a node can be silent."""
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from typing import Any, Final
 from typing import Protocol as Interface
 
@@ -243,6 +243,12 @@ class NodeConnection(Protocol):
             patience = self._reactor.callLater(CLOSE_S, self.transport.abortConnection)
             self._gone.addCallback(lambda _: patience.cancel() if patience.active() else None)
         return done
+
+    def leave_if_among(self, revoked: Container[str]) -> None:
+        """End the connection if the other side has shown the certificate of one of these nodes."""
+        who = getattr(self.transport, "who", None)
+        if who is not None and who.name in revoked and not self.is_over:
+            self._end(ERROR, f"{self.address}: it is {who}, whose certificate was taken back")
 
     # From Twisted.
 

@@ -103,7 +103,7 @@ class Pool:
         self._addresses = tuple(dict.fromkeys(addresses))
         self._given = self._addresses  # before them stand those that we have learned
         self._cluster = cluster
-        self._token = "" if identity is None else identity.token
+        self._identity = identity
         self._rng = rng or Random()
         self._loses = None if not loss else lambda: self._rng.random() < loss
         self._endpoint = endpoint or (lambda address: TcpEndpoint(reactor, address, identity))
@@ -317,9 +317,13 @@ class Pool:
             feed.take(events)
 
     def on_members(self, members: Members) -> None:
-        """A node tells where the cluster is now."""
+        """A node tells where the cluster is now, and whom we must not believe any more."""
         with suppress(ValueError):
             self._learn([parse_address(address) for address in members.addresses])
+        if self._identity is not None and members.revoked:
+            self._identity.revoke(members.revoked)
+            for connection in list(self._connections.values()):
+                connection.leave_if_among(self._identity.papers.revoked)
 
     def on_writable(self, connection: NodeConnection) -> None:
         """Send what was kept back."""
@@ -426,7 +430,8 @@ class Pool:
         self._candidate = self._dial(address, self._some_client())
 
     def _dial(self, address: Address, client: ClientId) -> NodeConnection:
-        hello = ClientHello(PROTOCOL_VERSION, self._cluster, self.codec.application, client, self._token)
+        token = "" if self._identity is None else self._identity.token
+        hello = ClientHello(PROTOCOL_VERSION, self._cluster, self.codec.application, client, token)
         connection = NodeConnection(
             self._reactor,
             address,

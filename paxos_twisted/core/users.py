@@ -155,6 +155,10 @@ class Users:
         """The number of the user who has this name, or had it last; 0: nobody but the operator."""
         return self._numbers.get(name, 0)
 
+    def revoked_nodes(self) -> tuple[int, ...]:
+        """Those that were logged out. They can never be members again."""
+        return tuple(sorted(int(name.partition("-")[2]) for name in self._numbers if name.startswith(f"{NODE}-")))
+
     def number_of(self, who: Who | None, now_ms: int) -> int:
         """The number of the user whom a certificate names. Who needs none, as all is in clear text, counts as the
         operator, and so do nodes. `now_ms`: the date at the node that is asked.

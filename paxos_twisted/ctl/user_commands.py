@@ -4,6 +4,7 @@ import re
 import secrets
 import time
 from operator import itemgetter
+from pathlib import Path
 from typing import Any, Final
 
 import click
@@ -14,7 +15,7 @@ from rich.table import Table
 from paxos_twisted.config.config import Config
 from paxos_twisted.core.users import digest_of
 from paxos_twisted.ctl.command_line import EXIT_CODES, EXIT_UNKNOWN, Settings, fail, options, print_json
-from paxos_twisted.identity import DAY_S, Identity, dates_of
+from paxos_twisted.identity import DAY_S, NODE, REVOKED, Identity, dates_of
 from paxos_twisted.limits import DATES_MAX, PASSWORD_CHARACTERS_MIN, STATE_MIB_MAX
 from paxos_twisted.observe.node_api import NodeApi, NodeError, NodeRefused, ask_all, who_asks
 from paxos_twisted.password import token_of
@@ -101,6 +102,8 @@ def users(
         _order(list(apis.values()), order | ({"key": digest_of(token)} if token else {}))
         if action == "token":
             click.echo(token)
+        elif action == "log-out" and name.startswith(f"{NODE}-") and config.certs.is_dir():
+            _tell_clients(config.certs / REVOKED, name)
         return
     found = _order(list(apis.values()), {})["users"]
     if settings.is_json:
@@ -141,6 +144,17 @@ def audit(settings: Settings, /, **given: Any) -> None:
         Console(markup=False, highlight=False).print(table)
     if failed:
         fail("; ".join(f"node {node}: {error}" for node, error in failed.items()), EXIT_UNKNOWN)
+
+
+def _tell_clients(file: Path, node: str) -> None:
+    """Clients that run hear it from the nodes. Those that start later must know it before they dial."""
+    try:
+        with file.open("a", encoding="ascii") as lines:
+            lines.write(f"{node}\n")
+        file.chmod(0o644)
+    except OSError as error:
+        fail(f"the nodes refuse {node} now, but {file} cannot be written: {error.strerror}")
+    click.echo(f"Give {file} to all who have a copy of ca.crt. Then they do not believe {node} either.", err=True)
 
 
 def _order(apis: list[NodeApi], order: dict[str, Any]) -> Any:

@@ -217,7 +217,7 @@ class ClientPort:
         self.log_in = LogIn(self.users, connections.clock)
         connections.room.holds = self._holds
         self.addresses = addresses
-        self._members = Members(())
+        self._members = Members((), self.users.revoked_nodes())
         self._applied = applied
         self.arrivals = Arrivals(self, limits)
         self.take_in = self.arrivals.take_in
@@ -258,7 +258,7 @@ class ClientPort:
             self.takes_reads,
         )
         connection.send(self.encode(UserWelcome(*about, user) if user else ClientWelcome(*about)))
-        if self._members.addresses:
+        if self._members.addresses or self._members.revoked:
             connection.send(self.encode(self._members))
         client = ClientId(hello.client)
         if self.requests.leader != node and not is_held:  # else it is told when its first request is taken
@@ -281,7 +281,10 @@ class ClientPort:
 
     def tell_members(self, seats: Sequence[Seat]) -> None:
         """Let all clients know where the cluster is now, also those that come later."""
-        members = Members(tuple(seat.address for seat in seats))
+        self._tell(tuple(seat.address for seat in seats))
+
+    def _tell(self, addresses: tuple[str, ...]) -> None:
+        members = Members(addresses, self.users.revoked_nodes())
         if members != self._members:
             self._members = members
             for stream in self.streams:
@@ -299,6 +302,7 @@ class ClientPort:
                 stream.is_over = True
                 self.connections.count("client", "certificate", f"{stream.connection.address}: {error}")
                 stream.connection.finish()
+        self._tell(self._members.addresses)
 
     def is_here(self, client: int) -> bool:
         """Whether a client is connected here."""

@@ -173,6 +173,8 @@ class Members(msgspec.Struct, array_like=True, tag=16, frozen=True, gc=False):
 
     addresses: Annotated[tuple[str, ...], Meta(max_length=NODES_MAX)]
     """host:port of each member."""
+    revoked: tuple[int, ...] = ()
+    """The nodes whose certificates were taken back: believe them no more."""
 
 
 _BUNDLE = b"\x92\x0d"

@@ -1,7 +1,8 @@
 """Clients look for the leader: where they go next, how soon, and when they stay where they are."""
 
 from itertools import pairwise
-from typing import Any
+from pathlib import Path
+from typing import Any, cast
 
 import pytest
 from client_stage import OP, Node, Stage, frame_of, never_reached, never_reached_but, reconnects, redirected_forever
@@ -9,6 +10,8 @@ from paxos_twisted_client.connection import REDIRECT, TIMEOUT_DIAL, TIMEOUT_READ
 from paxos_twisted_client.limits import HOPS_MAX, SPARE_S
 
 from paxos_twisted.apps.bank.state_machine import BankResult
+from paxos_twisted.authority import issue
+from paxos_twisted.identity import NODE, Identity, Who
 from paxos_twisted.types import ClientId
 from paxos_twisted.wire.client import AT_LEADER, Answer, AnswerBundle, Members, NoLeader
 
@@ -256,6 +259,23 @@ def test_where_connections_are_encrypted_one_is_there_when_the_leader_dies(is_re
     second.answer(*second.hears_requests())
     assert request.outcome == "ok"
     assert third.is_connected is is_ready
+    stage.end()
+
+
+def test_a_node_in_use_is_left_when_another_says_that_it_was_logged_out(tmp_path: Path) -> None:
+    issue(tmp_path, "demo", {})
+    stage = Stage(is_encrypted=True)
+    stage.pool._identity = Identity(tmp_path / "ca.crt")
+    thief, second, _ = stage.nodes
+    session = stage.session_at(thief)
+    cast(Any, thief.wire).who = Who("demo", NODE, "1")
+    stage.run(SPARE_S)
+    request = stage.submit(session, OP)
+    second.welcome(Members((), revoked=(1,)))
+    assert not thief.is_connected
+    thief.refuse()  # as the handshake does from now on
+    second.answer(*second.hears_requests())
+    assert request.outcome == "ok"
     stage.end()
 
 

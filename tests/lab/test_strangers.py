@@ -17,15 +17,17 @@ from unittest.mock import patch
 
 import pytest
 from cluster_tools import run, succeed
+from paxos_twisted_client import connect
 
+from paxos_twisted.address import Address
 from paxos_twisted.authority import issue
 from paxos_twisted.config.certificates import make_certificates
 from paxos_twisted.core.users import digest_of
 from paxos_twisted.formats import NEWEST
-from paxos_twisted.identity import DAY_S, Identity, with_token
+from paxos_twisted.identity import DAY_S, Identity, read, with_token
 from paxos_twisted.lab.local.cluster import LocalCluster
 from paxos_twisted.observe.logs import BURST
-from paxos_twisted.observe.node_api import NodeApi, NodeRefused
+from paxos_twisted.observe.node_api import NodeApi, NodeError, NodeRefused
 from paxos_twisted.types import NodeId
 from prometheus.servers import prometheus, targets
 
@@ -181,6 +183,26 @@ def test_a_user_may_do_what_the_operator_allows(cluster: LocalCluster) -> None:
     assert "this is no password or token of ann" in run(*pay, env=with_token).stderr
     ctl("users", "remove", "ann")
     assert "ann" not in ctl("users")
+
+
+def test_clients_do_not_believe_a_node_whose_certificate_was_taken_back(cluster: LocalCluster, tmp_path: Path) -> None:
+    """A client that starts later has the file. One that runs with an older copy of the folder is told by the nodes."""
+    certs = cluster.config.certs
+    issue(certs, "local", {5: []})
+    client = connect(cluster.config_path, "bank", identity=shutil.copytree(certs, tmp_path / "certs") / "operator.crt")
+    running = client._identity
+    assert running is not None
+    thief = read(certs / "node-5.crt").accepts.wrap_socket(socket.create_server(("127.0.0.1", 0)), server_side=True)
+    with thief, ThreadPoolExecutor() as pool, client as bank:
+        bank.deposit(19, 1)
+        assert "ca.revoked" in run("paxosctl", "-c", cluster.config_path, "users", "log-out", "node-5").stderr
+        cluster.until(lambda: "5" in running.papers.revoked, 30, "the client was not told")
+        for identity in running, Identity(certs / "operator.crt"):
+            accepted = pool.submit(thief.accept)
+            with pytest.raises(NodeError, match="it is node 5, whose certificate was taken back"):
+                NodeApi(NodeId(5), Address(*thief.getsockname()), 30, identity).status()
+            with suppress(OSError), accepted.result()[0] as connection:
+                assert not connection.recv(1), "nothing is said to him"
 
 
 def test_the_certificate_of_a_node_that_is_no_member_is_taken_back(cluster: LocalCluster) -> None:

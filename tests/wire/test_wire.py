@@ -81,7 +81,7 @@ GOLDEN = [
         "92 0d 92 96 01 07 29 03 02 94 03 11 64 12 96 01 08 29 01 01 94 00 11 00 00",
         id="Bundle of two commands",
     ),
-    pytest.param(Members(("a:1",)), Members, "92 10 91 a3 61 3a 31", id="Members"),
+    pytest.param(Members(("a:1",), (4,)), Members, "93 10 91 a3 61 3a 31 91 04", id="Members"),
     pytest.param(
         AnswerBundle((Answer(7, 3, BankResult(17, 100)), Answer(8, 1, BankResult(17, 100)))),  # type: ignore[arg-type]
         AnswerBundle[BankResult],

@@ -7,5 +7,5 @@
     group: root
     mode: "{{ '0400' if item is search('key') else '0444' }}"
   diff: false
-  loop: [ca.crt, operator.crt, operator.key]
+  loop: "{{ ['ca.crt', 'operator.crt', 'operator.key'] + (['ca.revoked'] if (cluster_certs ~ '/ca.revoked') is exists else []) }}"
   when: cluster_security == 'tls'
