@@ -25,6 +25,7 @@ from paxos_twisted.net.reactor import Endpoint
 from paxos_twisted.net.transport import TcpEndpoint
 from paxos_twisted.observe.lines import Line, Story
 from paxos_twisted.observe.node_api import TIMEOUT_S, NodeApi, NodeError, apis_of, ask_all
+from paxos_twisted.process import tune_garbage_collection
 from paxos_twisted.types import NodeId
 
 
@@ -127,6 +128,7 @@ class Live:
         """
         from twisted.internet import task  # noqa: PLC0415 - an entry point
 
+        tune_garbage_collection()  # else it walks the whole history again and again, while all clients stand still
         results: list[Value] = []
 
         async def whole() -> None:
