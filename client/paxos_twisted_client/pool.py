@@ -1,8 +1,7 @@
 """The client's view of a cluster: at most one connection to each node, one of them in use, and when to leave it.
 
-Looking for the leader goes in rounds. In a round each node is asked at most once, so nodes that redirect to each other
-end a round instead of the client; and then comes a pause that grows from round to round. The first round begins at once
-when a connection is lost: a process that died refuses us at once, and a redirect to it costs nothing.
+Looking for the leader goes in rounds, see `paxos_twisted_client.route`. The first round begins at once when a
+connection is lost: a process that died refuses us at once, and a redirect to it costs nothing.
 
     look_for_leader ─> ask: dial, or use the connection that is there
                         ├─ welcomed ─────────────> in use ── answers ──> settled: the next trouble starts a new round
@@ -33,6 +32,7 @@ from paxos_twisted_client.connection import CAUSES, NO_LEADER, NS, REDIRECT, TIM
 from paxos_twisted_client.feed import Feed
 from paxos_twisted_client.limits import HOPS_MAX, MOVES_KEPT, SPARE_PAUSE_S, SPARE_S, SPARES_MAX, STEPS_KEPT
 from paxos_twisted_client.options import Patience
+from paxos_twisted_client.route import Route
 from paxos_twisted_client.session import Session
 
 NOBODY: Final = ClientId(0)
@@ -100,11 +100,10 @@ class Pool:
         self.steps: deque[Step] = deque(maxlen=STEPS_KEPT)
         self.trouble = ""  # what went wrong last, for people; "" while all is well
         self._reactor = reactor
-        self._addresses = tuple(dict.fromkeys(addresses))
-        self._given = self._addresses  # before them stand those that we have learned
         self._cluster = cluster
         self._identity = identity
         self._rng = rng or Random()
+        self._route = Route(addresses, self.patience, self._rng)
         self._loses = None if not loss else lambda: self._rng.random() < loss
         self._endpoint = endpoint or (lambda address: TcpEndpoint(reactor, address, identity))
         self.on_move = on_move
@@ -114,12 +113,6 @@ class Pool:
         self._spare_call: DelayedCall | None = None
         self._spares_lost_ns = (0, 0)  # the first and the last time in a row
         self._pause: DelayedCall | None = None
-        self._pause_s = self.patience.pause_min_s
-        self._asked: set[Address] = set()  # in this round
-        self._last = -1  # index of the listed address that was tried last
-        self._hint: Address | None = None  # where the leader is said to be
-        self._not_before_ns: dict[Address, int] = {}  # nodes that asked us to come back later
-        self._distrust_until_ns: dict[Address, int] = {}  # nodes that were silent: their fellows may not know yet
         self._rejections: dict[Address, str] = {}
         self._opening: list[Deferred[None]] = []  # fire when a node is in use that may lead
         self._is_closed = False
@@ -186,7 +179,7 @@ class Pool:
         if connection is not None:
             self._drop(connection)
             self._new_trouble()
-        self._hint = address
+        self._route.hint = address
         self.look_for_leader()
 
     def steps_since(self, time_ns: int) -> Sequence[Step]:
@@ -234,7 +227,7 @@ class Pool:
         """Begin a round, unless one is under way."""
         if self._is_closed or self.current or self._candidate or self._pause:
             return
-        self._asked.clear()
+        self._route.asked.clear()
         self._ask_next()
 
     # From connections.
@@ -252,14 +245,8 @@ class Pool:
         if self.is_settled or connection is not self.current:
             return
         self.is_settled = True
-        self._hint = connection.address
-        if connection.address not in self._addresses:  # one day all that we were given may be gone
-            self._learn([connection.address])
-            self._last = 0
-        self._pause_s = self.patience.pause_min_s
         self.trouble = ""
-        self._asked.clear()
-        self._not_before_ns.clear()
+        self._route.settle(connection.address)
         others = [other for other in self._connections.values() if other is not connection]
         for other in others[self._spares :]:
             if self.waits_since_ns(other) is None:
@@ -319,7 +306,7 @@ class Pool:
     def on_members(self, members: Members) -> None:
         """A node tells where the cluster is now, and whom we must not believe any more."""
         with suppress(ValueError):
-            self._learn([parse_address(address) for address in members.addresses])
+            self._route.learn([parse_address(address) for address in members.addresses])
         if self._identity is not None and members.revoked:
             self._identity.revoke(members.revoked)
             for connection in list(self._connections.values()):
@@ -337,11 +324,7 @@ class Pool:
         if not self.is_settled or connection is self.current:
             self.trouble = text
         if cause in TIMEOUTS:
-            now_ns = self.now_ns()
-            self._distrust_until_ns = {
-                one: end_ns for one, end_ns in self._distrust_until_ns.items() if end_ns > now_ns
-            }
-            self._distrust_until_ns[address] = now_ns + int(self.patience.read_s * NS)
+            self._route.distrust(address, self.now_ns())
         if connection.rejected is not None and connection.rejected.reason != "full":
             self._rejections[address] = text
         was_used = connection is self.current or connection is self._candidate
@@ -351,8 +334,8 @@ class Pool:
             self.current = None
             self._new_trouble()
         if was_used:
-            if self._hint == address:
-                self._hint = None
+            if self._route.hint == address:
+                self._route.hint = None
             self._count(address, cause, text, waited_s)
         self._forget_connection(connection)
         if not was_used:
@@ -364,11 +347,6 @@ class Pool:
 
     # Inside.
 
-    def _learn(self, addresses: Sequence[Address]) -> None:
-        """Ask these before all others. What was learned before stays for a while: a node may be behind."""
-        learned = tuple(dict.fromkeys((*addresses, *self._addresses)))[:HOPS_MAX]
-        self._addresses, self._last = tuple(dict.fromkeys((*learned, *self._given))), -1
-
     def _on_word(self, connection: NodeConnection, word: Redirect | NoLeader | Unknown) -> None:
         """A node does not lead: leave it, keep the connection, for later or for replies that are under way."""
         if connection is not self.current:
@@ -376,21 +354,20 @@ class Pool:
         address = connection.address
         self.current = None
         self._new_trouble()
-        self._asked.add(address)
-        self._hint = None
+        self._route.asked.add(address)
+        self._route.hint = None
         cause = NO_LEADER
         if isinstance(word, Redirect):
             cause = REDIRECT
             text = f"{address} says that node {word.leader} at {visible(word.address)} leads"
             try:
-                self._hint = parse_address(word.address)
+                self._route.hint = parse_address(word.address)
             except ValueError:
                 text = f"{address} redirects to {word.address!r}, which is no address"
         else:
             text = f"{address}: {visible(word.text)}"
             if isinstance(word, NoLeader):
-                wait_ms = min(max(word.retry_after_ms, 0), int(self.patience.request_s * 1000))
-                self._not_before_ns[address] = self.now_ns() + wait_ms * 1_000_000
+                self._route.postpone(address, word.retry_after_ms, self.now_ns())
         self.trouble = text
         self._count(address, cause, text, 0.0)
         if self._is_wanted():
@@ -399,7 +376,7 @@ class Pool:
     def _new_trouble(self) -> None:
         if self.is_settled:
             self.is_settled = False
-            self._asked.clear()
+            self._route.asked.clear()
 
     def _is_wanted(self) -> bool:
         return not self._is_closed and (
@@ -409,11 +386,11 @@ class Pool:
     def _ask_next(self) -> None:
         """Ask the next node of this round, or end the round."""
         now_ns = self.now_ns()
-        address = self._choose(now_ns)
+        address = self._route.choose(now_ns)
         if address is None:
             self._end_round(now_ns)
             return
-        self._asked.add(address)
+        self._route.asked.add(address)
         connection = self._connections.get(address)
         if connection is not None and connection.is_open:
             self._step("use", address)
@@ -462,47 +439,26 @@ class Pool:
         """Be ready for the death of the node in use: a handshake takes a busy node milliseconds for each client."""
         self._spare_call = None
         if self.is_settled:
-            missing = [address for address in self._addresses if address not in self._connections]
+            missing = [address for address in self._route.addresses if address not in self._connections]
             for address in missing[: max(self._spares + 1 - len(self._connections), 0)]:
                 self._dial(address, NOBODY)
 
-    def _choose(self, now_ns: int) -> Address | None:
-        if len(self._asked) >= HOPS_MAX:
-            return None
-        hint = self._hint
-        if hint is not None and hint not in self._asked and self._distrust_until_ns.get(hint, 0) <= now_ns:
-            if hint in self._addresses:
-                self._last = self._addresses.index(hint)
-            return hint
-        count = len(self._addresses)
-        for step in range(1, count + 1):
-            index = (self._last + step) % count
-            address = self._addresses[index]
-            if address not in self._asked and self._not_before_ns.get(address, 0) <= now_ns:
-                self._last = index
-                return address
-        return None
-
     def _end_round(self, now_ns: int) -> None:
-        """No node of this round helped: wait a little, and until at least one node wants to be asked again."""
-        if all(address in self._rejections for address in self._addresses):
+        """No node of this round helped: pause, or give up if all have rejected us."""
+        if all(address in self._rejections for address in self._route.addresses):
             text = "; ".join(dict.fromkeys(self._rejections.values()))
             self._rejections.clear()
             self._opened()
             for session in list(self.sessions.values()):
                 session.end_all("rejected", text)
             return
-        wait_s = self._pause_s * self._rng.uniform(0.5, 1)
-        self._pause_s = min(self._pause_s * self.patience.pause_growth, self.patience.pause_max_s)
-        earliest_ns = min(self._not_before_ns.get(address, 0) for address in self._addresses)
-        wait_s = max(wait_s, (earliest_ns - now_ns) / NS)
-        self._pause = self._reactor.callLater(wait_s, self._new_round)
+        self._pause = self._reactor.callLater(self._route.next_pause_s(now_ns), self._new_round)
         self._step("pause")
 
     def _new_round(self) -> None:
         self._pause = None
         self._step("resume")
-        self._asked.clear()
+        self._route.asked.clear()
         if self._is_wanted():
             self._ask_next()
 
