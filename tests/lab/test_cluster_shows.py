@@ -39,7 +39,7 @@ def test_the_demo_for_programs(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("seed", [51])
 def test_a_short_soak_finds_nothing(tmp_path: Path, seed: int) -> None:
-    words = ("--rounds", 8, "--seed", seed, "--dir", tmp_path / "soak", "--output", "json")
+    words = ("--rounds", 8, "--seed", seed, "--overlap", 0, "--dir", tmp_path / "soak", "--output", "json")
     report = json.loads(succeed("paxoscluster", "soak", *words))
     (scene,) = report["scenarios"]
     assert report["verdict"] == "ok"
@@ -53,7 +53,9 @@ def test_a_short_soak_finds_nothing(tmp_path: Path, seed: int) -> None:
 
 def test_a_backup_is_compared_before_the_locks_in_it_end() -> None:
     words = ("--rounds", 1, "--seed", 1, "--kind", "freeze follower", "--application", "kv", "--output", "json")
-    assert "a restored backup has the state of the cluster" in succeed("paxoscluster", "soak", *words)
+    told = succeed("paxoscluster", "soak", *words, "--overlap", 1)
+    assert "a restored backup has the state of the cluster" in told
+    assert "1 were hit" in told, "a fault falls into the backup"
 
 
 SABOTAGE = [

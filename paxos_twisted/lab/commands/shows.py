@@ -89,12 +89,19 @@ def _now_try() -> Table:
     type=click.Choice(sorted({*faults.HARMS, *faults.LEADERLESS_HARMS})),
     help="Only these faults.",
 )
+@click.option(
+    "--overlap",
+    type=click.FloatRange(0, 1),
+    default=0.75,
+    show_default=True,
+    help="Share of changes, upgrades and backups that a second fault falls into (processes only).",
+)
 @click.option("--engine", type=click.Choice(list(ENGINES)), default="multipaxos", show_default=True)
 @application_option
 @world_option
 @inventory_option
 @story_options
-def soak(rounds: int, seconds: float | None, kinds: tuple[str, ...], **options: Any) -> None:
+def soak(rounds: int, seconds: float | None, kinds: tuple[str, ...], overlap: float, **options: Any) -> None:
     """Break a cluster at random, and check everything.
 
     Whatever happens to a cluster in years happens under load: nodes are killed, frozen, cut off and replaced, disks are
@@ -110,7 +117,7 @@ def soak(rounds: int, seconds: float | None, kinds: tuple[str, ...], **options: 
             )
 
     async def story(play: Play) -> None:
-        await soak_story(play, rounds, seconds, kinds=kinds)
+        await soak_story(play, rounds, seconds, kinds=kinds, overlap=overlap)
 
     title = "Faults without end, and the proof that nothing was lost"
     with Progress(Console(stderr=True, markup=False), rounds) as show:

@@ -11,7 +11,7 @@ import msgspec
 import yaml
 
 from paxos_twisted.config.config import Config
-from paxos_twisted.lab.local.cluster import LocalCluster
+from paxos_twisted.lab.local.cluster import GONE, LocalCluster
 from paxos_twisted.lab.local.crowd import crowd
 from paxos_twisted.lab.world import ClusterError
 from paxos_twisted.observe.node_api import TIMEOUT_S, NodeStatus
@@ -43,8 +43,8 @@ def paxosctl(config: Path, *words: object, ahead: int = 0) -> str:
     return done.stdout
 
 
-def leave(cluster: LocalCluster, nodes: Collection[NodeId]) -> None:
-    """Let the cluster go on without some nodes, and stop them.
+def remove(cluster: LocalCluster, nodes: Collection[NodeId]) -> None:
+    """Let the cluster go on without some nodes.
 
     Raises:
         ClusterError: it does not.
@@ -54,6 +54,11 @@ def leave(cluster: LocalCluster, nodes: Collection[NodeId]) -> None:
     path = cluster.directory / "without.yml"
     path.write_text(yaml.safe_dump(wanted), encoding="utf-8")
     _members(path, "set")
+
+
+def leave(cluster: LocalCluster, nodes: Collection[NodeId]) -> None:
+    """The same, and stop them."""
+    remove(cluster, nodes)
     cluster.stop(*nodes)
 
 
@@ -64,17 +69,31 @@ def empty(cluster: LocalCluster, node: NodeId) -> None:
     create(path, cluster.config.shared.cluster, node)
 
 
+def wait_answering(cluster: LocalCluster, *nodes: NodeId) -> None:
+    """Wait until nodes (all, if none is named) answer, be they members or not.
+
+    Raises:
+        ClusterError: they do not, or one has ended.
+    """
+
+    def is_there() -> bool:
+        statuses = cluster.statuses()
+        silent = [node for node in nodes or cluster.members if not isinstance(statuses[node], NodeStatus)]
+        for node in silent:
+            if cluster.state(node) == GONE:
+                raise ClusterError(f"node {node} has ended:\n{cluster.log_end(node)}")
+        return not silent
+
+    cluster.until(is_there, PATIENCE_S, "a node does not answer")
+
+
 def join(cluster: LocalCluster) -> None:
     """Let all nodes be members, once they answer.
 
     Raises:
         ClusterError: they do not, or the cluster refuses them.
     """
-
-    def is_there() -> bool:
-        return all(isinstance(status, NodeStatus) for status in cluster.statuses().values())
-
-    cluster.until(is_there, PATIENCE_S, "a node does not answer")
+    wait_answering(cluster)
     _members(cluster.config_path, "set")
 
 
@@ -85,42 +104,64 @@ def upgrade(cluster: LocalCluster) -> None:
         ClusterError: the cluster does not.
     """
     _members(cluster.config_path, "upgrade")
-    for node, status in cluster.statuses().items():
-        if isinstance(status, NodeStatus) and status.format != status.newest_format:
-            raise ClusterError(f"node {node} still uses format {status.format} after the upgrade")
+
+
+def wait_upgraded(cluster: LocalCluster) -> None:
+    """Wait until all nodes use the newest format that they know.
+
+    Raises:
+        ClusterError: they do not.
+    """
+
+    def is_done() -> bool:
+        return all(
+            isinstance(one, NodeStatus) and one.format == one.newest_format for one in cluster.statuses().values()
+        )
+
+    cluster.until(is_done, PATIENCE_S, "a node still uses the old format")
 
 
 def _members(config: Path, action: str) -> None:
     paxosctl(config, "members", action, f"--wait={PATIENCE_S / 2 * crowd():.0f}s")
 
 
-def restored(config: Config, directory: Path, ahead: int = 0) -> tuple[str, str]:
-    """The digest of a backup that is taken now, and that of the state of a second cluster that is made of it, in
-    `directory`, by programs that are so many versions `ahead`.
+def back_up(config: Path, file: Path, *words: str, ahead: int = 0) -> str:
+    """Take a backup now, and return its digest.
+
+    Raises:
+        ClusterError: there is none.
+    """
+    told = msgspec.json.decode(paxosctl(config, "--output", "json", "backup", file, *words, ahead=ahead))
+    return str(told["digest"])
+
+
+def restore(config: Config, file: Path, ahead: int = 0) -> str:
+    """The digest of the state of a second cluster that is made of a backup, in its folder, by programs that are so many
+    versions `ahead`.
+
+    Raises:
+        ClusterError: it cannot be made.
+    """
+    shared, folder = config.shared, file.parent / "cluster"
+    with LocalCluster.create(folder, engine=shared.engine, application=shared.application, name="second") as second:
+        shutil.rmtree(folder / "data")
+        paxosctl(second.config_path, "restore", file, "all", ahead=ahead)
+        second.ahead = dict.fromkeys(second.members, ahead)
+        # One node alone decides nothing. With a majority the state would go on at once: locks end, auctions close.
+        second.start(second.members[0])
+        wait_answering(second, second.members[0])
+        digest = back_up(second.config_path, folder / "second.backup", "--stale", ahead=ahead)
+        second.start()
+        second.wait_ready()
+        return digest
+
+
+def restored(config: Config, directory: Path) -> tuple[str, str]:
+    """The digest of a backup that is taken now, and that of a second cluster that is made of it, in `directory`.
 
     Raises:
         ClusterError: one of them cannot be made.
     """
-
-    def back_up(config: Path, file: Path, *words: str) -> str:
-        told = msgspec.json.decode(paxosctl(config, "--output", "json", "backup", file, *words, ahead=ahead))
-        return str(told["digest"])
-
-    shared = config.shared
     with TemporaryDirectory(prefix="second-", dir=directory) as name:
-        folder = Path(name)
-        digest = back_up(config.path, folder / "first.backup")
-        with LocalCluster.create(
-            folder / "cluster", engine=shared.engine, application=shared.application, name="second"
-        ) as second:
-            shutil.rmtree(folder / "cluster/data")
-            paxosctl(second.config_path, "restore", folder / "first.backup", "all", ahead=ahead)
-            second.ahead = dict.fromkeys(second.members, ahead)
-            # One node alone decides nothing. With a majority the state would go on at once: locks end, auctions close.
-            first = second.members[0]
-            second.start(first)
-            second.until(lambda: isinstance(second.statuses()[first], NodeStatus), PATIENCE_S, "no node answers")
-            restored = back_up(second.config_path, folder / "second.backup", "--stale")
-            second.start()
-            second.wait_ready()
-            return digest, restored
+        file = Path(name) / "first.backup"
+        return back_up(config.path, file), restore(config, file)

@@ -1,12 +1,16 @@
 """A world of processes on this machine: a `LocalCluster` under Twisted's reactor. What blocks runs in a thread."""
 
 import platform
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from signal import SIGKILL, SIGSTOP, SIGTERM
+from tempfile import TemporaryDirectory
 from typing import Final
 
 import twisted
+from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 
@@ -30,6 +34,8 @@ from paxos_twisted.lab.faults import (
 from paxos_twisted.lab.live import Live
 from paxos_twisted.lab.local import upkeep
 from paxos_twisted.lab.local.cluster import GONE, RUNNING, LocalCluster
+from paxos_twisted.lab.local.mishaps import Mishap, Mishaps
+from paxos_twisted.lab.world import ClusterError, Value
 from paxos_twisted.observe.agreement import Statuses
 from paxos_twisted.observe.node_api import NodeApi, NodeStatus
 from paxos_twisted.types import NodeId
@@ -47,6 +53,8 @@ class Processes(Live):
     def __init__(self, cluster: LocalCluster) -> None:
         super().__init__(cluster.config, cluster.directory)
         self.cluster = cluster
+        self.mishaps = Mishaps()
+        """What falls into an operator's commands."""
         self._upgrades = 0
         """So far. Each node is that many versions ahead, or one more."""
 
@@ -80,7 +88,8 @@ class Processes(Live):
                 await deferToThread(self._wait_gone, fault.nodes)
             return blow
         if fault.kind == LEAVE:
-            await deferToThread(upkeep.leave, self.cluster, fault.nodes)
+            await self._operate("remove", partial(upkeep.remove, self.cluster, fault.nodes))
+            await deferToThread(self.cluster.stop, *fault.nodes)
             return Blow(fault, begun_ns, self.now_ns())
         if fault.kind in HARMS:
             for node in fault.nodes:
@@ -95,7 +104,8 @@ class Processes(Live):
                 if self.cluster.ahead[node] < self._upgrades:
                     self.cluster.ahead[node] = self._upgrades
                     await self._restart(node)
-            await deferToThread(upkeep.upgrade, self.cluster)
+            await self._operate("upgrade", partial(upkeep.upgrade, self.cluster))
+            await deferToThread(upkeep.wait_upgraded, self.cluster)
         else:
             await deferToThread(self.order, fault)
         return Blow(fault, begun_ns, self.now_ns())
@@ -109,7 +119,8 @@ class Processes(Live):
             for node in blow.fault.nodes:
                 await deferToThread(upkeep.empty, self.cluster, node)
             self.cluster.start(*blow.fault.nodes)
-            await deferToThread(upkeep.join, self.cluster)
+            await deferToThread(upkeep.wait_answering, self.cluster)
+            await self._operate("add", partial(upkeep.join, self.cluster))
             await self.up()
         elif blow.fault.kind in HARMS:
             for node in blow.fault.nodes:
@@ -121,7 +132,11 @@ class Processes(Live):
 
     async def restored(self) -> tuple[str, str]:
         """See `World`."""
-        return await deferToThread(upkeep.restored, self.config, self.folder, self._upgrades)
+        with TemporaryDirectory(prefix="second-", dir=self.folder) as name:
+            file, ahead = Path(name) / "first.backup", self._upgrades
+            digest = await self._operate("backup", partial(upkeep.back_up, self.config.path, file, ahead=ahead))
+            await self.up()
+            return digest, await deferToThread(upkeep.restore, self.config, file, ahead)
 
     def facts(self) -> Mapping[str, str]:
         """See `World`."""
@@ -139,11 +154,65 @@ class Processes(Live):
         """Those that move."""
         return [self.apis[node] for node in self.config.members if self.cluster.state(node) == RUNNING]
 
-    async def _restart(self, node: NodeId, harm: str = "") -> None:
-        """Start a node anew, with something wrong or nothing, and wait until that shows."""
+    async def _operate(self, name: str, command: Callable[[], Value]) -> Value:
+        """Run an operator's command, while all nodes answer. If a fault falls into it, it may fail once."""
+        mishap = self.mishaps.draw(name, self.config.members)
+
+        async def timed() -> Value:
+            since_ns = self.now_ns()
+            result: Value = await deferToThread(command)
+            self.mishaps.on_done(name, (self.now_ns() - since_ns) / 1e9)
+            return result
+
+        if mishap is None:
+            return await timed()
+        fault = mishap.fault
+        if fault.kind in HARMS:  # they come with a restart, which takes longer than the command
+            await self._start_again(fault.nodes[0], fault.kind)
+        first = Deferred.fromCoroutine(timed())
+        try:
+            await self._suffer(mishap)
+        except BaseException:
+            first.addErrback(lambda _: None)
+            raise
+        with suppress(ClusterError):
+            return await first
+        self.mishaps.repeated += 1
+        try:
+            return await timed()
+        except ClusterError as error:
+            raise ClusterError(f"{fault.kind} at node {fault.nodes[0]} is over, and yet: {error}") from error
+
+    async def _suffer(self, mishap: Mishap) -> None:
+        """Wait for its moment, let it last, and end it. A node that learns or has left is never ready: it answers."""
+        fault, (node,) = mishap.fault, mishap.fault.nodes
+        await deferLater(self.clock, mishap.after_s)
+        if fault.kind in SIGNALS:
+            process = self.cluster.process(node)
+            assert process is not None
+            process.send(SIGNALS[fault.kind])
+        elif fault.kind == CUT:
+            with suppress(ClusterError):  # it is no member just now
+                await deferToThread(self.order, fault)
+        await deferLater(self.clock, mishap.hold_s)
+        if fault.kind == FREEZE:
+            self.cluster.thaw(node)
+            return
+        if fault.kind == CUT:
+            with suppress(ClusterError):  # then a restart ends it
+                await deferToThread(partial(self.order, fault, is_over=True))
+                return
+        await self._start_again(node)
+
+    async def _start_again(self, node: NodeId, harm: str = "") -> None:
         await deferToThread(self.cluster.stop, node)
         self.cluster.harms[node] = harm
         self.cluster.start(node)
+        await deferToThread(upkeep.wait_answering, self.cluster, node)
+
+    async def _restart(self, node: NodeId, harm: str = "") -> None:
+        """Start a node anew, with something wrong or nothing, and wait until that shows."""
+        await self._start_again(node, harm)
         if harm == FULL:
             await deferToThread(self.cluster.until, partial(self._is_full, node), READY_S, f"node {node} has room")
         else:

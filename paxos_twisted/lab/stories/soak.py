@@ -4,6 +4,8 @@ random order, under load, and after every few rounds comes the proof of innocenc
 from collections.abc import Sequence
 from typing import Final
 
+from paxos_twisted.lab.local.mishaps import Mishaps
+from paxos_twisted.lab.local.world import Processes
 from paxos_twisted.lab.play import Play
 
 CONFIG: Final = "snapshot_every: 1000\n"
@@ -14,16 +16,26 @@ BACKUP_CHANCE: Final = 1 / 8
 
 
 async def soak(
-    play: Play, rounds: int = 100, seconds: float | None = None, window: int = 4, kinds: Sequence[str] = ()
+    play: Play,
+    rounds: int = 100,
+    seconds: float | None = None,
+    window: int = 4,
+    kinds: Sequence[str] = (),
+    overlap: float = 0.0,
 ) -> None:
     """Harm the cluster `rounds` times, or until `seconds` are over, and prove after each `window` of them that nothing
-    was lost, doubled or out of order; now and then also that a backup is good. `kinds`: only these faults."""
+    was lost, doubled or out of order; now and then also that a backup is good. `kinds`: only these faults. `overlap`:
+    the share of changes, upgrades and backups into which a second fault falls, with processes of this machine."""
+    mishaps = Mishaps(overlap, int(play.run.facts["seed"]))
+    if isinstance(play.world, Processes):
+        play.world.mishaps = mishaps
     # Few accounts, so that clients get into each other's way.
     await play.begin(clients=6, keys=24, outstanding=3, think_s=0.006)
     for number in range(1, rounds + 1):
         await play.mend(await play.strike(play.rng.choice(kinds) if kinds else play.draw()))
         if play.rng.random() < BACKUP_CHANCE:
             await play.restore()
+        play.note(mishaps.checks())
         is_over = number == rounds or (seconds is not None and play.seconds >= seconds)
         if is_over or number % window == 0:
             await play.prove(forget=not is_over)
