@@ -69,22 +69,25 @@ def empty(cluster: LocalCluster, node: NodeId) -> None:
     create(path, cluster.config.shared.cluster, node)
 
 
-def wait_answering(cluster: LocalCluster, *nodes: NodeId) -> None:
-    """Wait until nodes (all, if none is named) answer, be they members or not.
+def wait_answering(cluster: LocalCluster, *nodes: NodeId) -> dict[int, str]:
+    """Wait until nodes (all, if none is named) answer, be they members or not. Returns their data directories' names.
 
     Raises:
         ClusterError: they do not, or one has ended.
     """
+    heard: dict[int, str] = {}
 
     def is_there() -> bool:
-        statuses = cluster.statuses()
-        silent = [node for node in nodes or cluster.members if not isinstance(statuses[node], NodeStatus)]
+        seen = [one for one in cluster.statuses().values() if isinstance(one, NodeStatus) and not one.is_starting]
+        heard.update({one.node: one.identity for one in seen})
+        silent = [node for node in nodes or cluster.members if node not in heard]
         for node in silent:
             if cluster.state(node) == GONE:
                 raise ClusterError(f"node {node} has ended:\n{cluster.log_end(node)}")
         return not silent
 
     cluster.until(is_there, PATIENCE_S, "a node does not answer")
+    return heard
 
 
 def join(cluster: LocalCluster) -> None:
@@ -93,8 +96,10 @@ def join(cluster: LocalCluster) -> None:
     Raises:
         ClusterError: they do not, or the cluster refuses them.
     """
-    wait_answering(cluster)
-    _members(cluster.config_path, "set")
+    identities = wait_answering(cluster)
+    told = _members(cluster.config_path, "set")
+    if missed := [node for node, identity in identities.items() if identity not in told]:
+        raise ClusterError(f"node {missed[0]} was not let in")  # one that is away just then stays what it was
 
 
 def upgrade(cluster: LocalCluster) -> None:
@@ -121,8 +126,8 @@ def wait_upgraded(cluster: LocalCluster) -> None:
     cluster.until(is_done, PATIENCE_S, "a node still uses the old format")
 
 
-def _members(config: Path, action: str) -> None:
-    paxosctl(config, "members", action, f"--wait={PATIENCE_S / 2 * crowd():.0f}s")
+def _members(config: Path, action: str) -> str:
+    return paxosctl(config, "--output=json", "members", action, f"--wait={PATIENCE_S / 2 * crowd():.0f}s")
 
 
 def back_up(config: Path, file: Path, *words: str, ahead: int = 0) -> str:
