@@ -70,6 +70,10 @@ class Shared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         text = msgspec.json.encode(everything, order="sorted")
         return hashlib.sha256(b"paxos-twisted settings 1\n" + text).hexdigest()[:32]
 
+    def digest_without_members(self) -> str:
+        """What a new node has to agree with: its file names other nodes than the cluster has."""
+        return msgspec.structs.replace(self, members=()).digest()
+
     @property
     def terms(self) -> dict[str, str]:
         """What must be as it was when the log began. With other members two quorums need not meet; with another expiry

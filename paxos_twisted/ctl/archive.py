@@ -138,7 +138,7 @@ class Archive:
 
     def _look(self) -> dict[NodeId, NodeApi]:
         """See who the members are now."""
-        seen = [status for status in all_statuses(self._apis).values() if isinstance(status, NodeStatus)]
+        seen = [one for one in all_statuses(self._apis).values() if isinstance(one, NodeStatus) and one.members]
         if seen:
             newest = max(seen, key=lambda status: status.epoch)
             self._apis = {NodeId(one.node): self._settings.api(self._config, one) for one in newest.members}

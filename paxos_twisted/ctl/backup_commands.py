@@ -58,8 +58,8 @@ PATIENCE_S = 30.0
 def backup(settings: Settings, /, file: Path, node: int | None, stale: bool, verify: bool, **given: Any) -> None:
     """Write the state of a running cluster to FILE.
 
-    It contains everything that was answered before. Clients notice nothing. `paxosctl restore` makes a new
-    cluster from it.
+    It contains everything that was answered before (with EPaxos: a second before). Clients notice nothing.
+    `paxosctl restore` makes a new cluster from it.
     """
     settings.take(**given)
     if verify:
@@ -86,11 +86,13 @@ def backup(settings: Settings, /, file: Path, node: int | None, stale: bool, ver
 
 
 def least_busy(apis: dict[NodeId, NodeApi]) -> NodeApi | None:
-    """A node that serves and does not lead; or else any that answers."""
+    """A node that serves and does not lead; or else the one that knows most."""
     seen = {node: status for node, status in all_statuses(apis).items() if isinstance(status, NodeStatus)}
     if not seen:
         return None
-    return apis[min(seen, key=lambda node: (not seen[node].ready, seen[node].role == "leader", node))]
+    if serving := [node for node in seen if seen[node].ready]:
+        return apis[min(serving, key=lambda node: (seen[node].role == "leader", node))]
+    return apis[max(seen, key=lambda node: (seen[node].role != "forgotten", seen[node].epoch, seen[node].applied))]
 
 
 def fetch(

@@ -1,6 +1,7 @@
 """paxosctl members: who belongs to the cluster, and how that changes."""
 
 import time
+from collections.abc import Collection
 from contextlib import suppress
 from typing import Any, NoReturn
 
@@ -54,16 +55,45 @@ def members(settings: Settings, /, action: str, nodes: tuple[int, ...], wait: fl
     After all nodes have got a new version, you can still go back to the old one, until you `upgrade`.
     """
     config = settings.take(**given).config()
-    statuses = all_statuses(settings.apis(config))
     if action in ("show", "set", "upgrade") and nodes:
         raise click.UsageError(f"`members {action}` takes no nodes.")
-    if action == "upgrade":
-        _upgrade(settings, config, statuses, wait)
-    elif action != "show":
-        _set(settings, config, statuses, wait, _wanted(action, nodes, config, _newest(statuses)))
     if action != "show":
-        statuses = all_statuses(settings.apis(config))
-    _show(settings, config, statuses)
+        deadline = time.monotonic() + wait
+        named = {"set": config.members, "add": nodes, "replace": nodes[1:]}.get(action, ())
+        statuses = _look(settings, config, named, deadline - wait / 2)
+        if action == "upgrade":
+            _upgrade(settings, config, statuses, deadline)
+        else:
+            _set(settings, config, statuses, deadline, named, _wanted(action, nodes, config, _newest(statuses)))
+    _show(settings, config, _look(settings, config))
+
+
+def _look(settings: Settings, config: Config, named: Collection[int] = (), deadline: float = 0.0) -> Statuses:
+    """What the nodes of the configuration say, and the members. The file may be old: only those that are `named` are
+    where it says. Until the deadline, nodes may finish reading their logs."""
+
+    def ask(apis: dict[NodeId, NodeApi]) -> Statuses:
+        while True:
+            statuses = all_statuses(apis)
+            is_early = any(isinstance(one, NodeStatus) and one.is_starting for one in statuses.values())
+            if not is_early or time.monotonic() >= deadline:
+                return {node: _usable(one, config) for node, one in statuses.items()}
+            time.sleep(LOOK_S)
+
+    statuses = ask(settings.apis(config))
+    written = {node.id: str(node.http) for node in config.nodes}
+    elsewhere = {
+        NodeId(one.node): settings.api(config, one)
+        for one in _newest(statuses).members
+        if one.http and one.http != written.get(NodeId(one.node)) and not (one.node in named and one.node in written)
+    }
+    return {**statuses, **ask(elsewhere)} if elsewhere else statuses
+
+
+def _usable(status: NodeStatus | NodeError, config: Config) -> NodeStatus | NodeError:
+    if isinstance(status, NodeStatus) and status.cluster != config.shared.cluster:
+        return NodeError(f"it belongs to cluster {status.cluster}")
+    return NodeError("it reads its log") if isinstance(status, NodeStatus) and status.is_starting else status
 
 
 def _newest(statuses: Statuses) -> NodeStatus:
@@ -136,12 +166,11 @@ def _format_of_all(newest: NodeStatus, statuses: Statuses) -> int:
     return min(status.newest_format if isinstance(status, NodeStatus) else 0 for status in seen)
 
 
-def _upgrade(settings: Settings, config: Config, statuses: Statuses, wait: float) -> None:
+def _upgrade(settings: Settings, config: Config, statuses: Statuses, deadline: float) -> None:
     newest = _newest(statuses)
     known = _format_of_all(newest, statuses)
     seen = [status for status in statuses.values() if isinstance(status, NodeStatus)]
     if known > newest.format:
-        deadline = time.monotonic() + wait
         _take_snapshots({NodeId(member.node): settings.api(config, member) for member in newest.members}, deadline)
         _change(config, settings, newest, newest.members, len(newest.members), deadline, known)
     elif not known:
@@ -173,7 +202,10 @@ def _wanted(action: str, nodes: tuple[int, ...], config: Config, newest: NodeSta
     return [NodeId(node) for node in sorted(wanted)]
 
 
-def _set(settings: Settings, config: Config, statuses: Statuses, wait: float, nodes: list[NodeId]) -> None:
+def _set(
+    settings: Settings, config: Config, statuses: Statuses, deadline: float, named: Collection[int], nodes: list[NodeId]
+) -> None:
+    """Those that are `named` get the address of the configuration, and count with the data directory that they have."""
     newest = _newest(statuses)
     serving = [status for status in statuses.values() if isinstance(status, NodeStatus) and status.ready]
     if len({status.rescue for status in serving}) > 1:
@@ -186,25 +218,31 @@ def _set(settings: Settings, config: Config, statuses: Statuses, wait: float, no
     known = {node: member.identity for node, member in members.items()}
     wanted = []
     for one in nodes:
-        if one not in config.members:
+        if one not in named or one not in config.members:
             wanted.append(members[one])
             continue
         node = config.node(one)
         status = statuses[node.id]
         if isinstance(status, NodeStatus):
             identity = status.identity
+            own = next((seat.address for seat in status.members if seat.node == one), "")
+            if status.learner is not None and own != str(node.address):
+                fail(
+                    f"node {one} has the address {own} in its own file, and {node.address} in {config.path}: start it "
+                    "with the right file. Nothing was changed"
+                )
         elif node.id in known:
             identity = known[node.id]  # it is away, and stays a member
         else:
             fail(f"node {node.id} is to become a member, but does not answer ({status}): start it first", EXIT_UNKNOWN)
         wanted.append(MemberStatus(node.id, str(node.address), str(node.http or ""), identity))
+    up = [NodeId(member.node) for member in wanted if _is_there(member, statuses)]
     # Who has forgotten something gets the state anew in the next epoch, also if it keeps its data directory.
-    shut_out = {node for node in nodes if _is_shut_out(statuses.get(node), newest)}
+    shut_out = {node for node in up if _is_shut_out(statuses.get(node), newest)}
     if wanted == newest.members and not shut_out:
-        _wait_for_majority(settings, config, newest, time.monotonic() + wait)
+        _wait_for_majority(settings, config, newest, deadline)
         click.echo("nothing to do: these are the members", err=True)
         return
-    up = [node for node in nodes if isinstance(statuses.get(node), NodeStatus)]
     able = set(up) - shut_out
     staying = [member.node for member in wanted if member.node in able and known.get(member.node) == member.identity]
     if len(staying) < min(len(wanted) // 2 + 1, len(newest.members)):
@@ -212,11 +250,16 @@ def _set(settings: Settings, config: Config, statuses: Statuses, wait: float, no
             f"of the new members only {', '.join(map(str, staying)) or 'none'} run and have the data: if one of them "
             "fails, the cluster stops. Change fewer members at once. Nothing was changed"
         )
-    deadline = time.monotonic() + wait
-    apis = settings.apis(config)
+    apis = {NodeId(member.node): settings.api(config, member) for member in wanted}
     _wait_for_learners({node: apis[node] for node in up if node not in staying}, deadline)
     _take_snapshots({node: apis[node] for node in up}, deadline)
     _change(config, settings, newest, wanted, len(up), deadline, newest.format)
+
+
+def _is_there(member: MemberStatus, statuses: Statuses) -> bool:
+    """Whether it answers, and has this data directory."""
+    status = statuses.get(NodeId(member.node))
+    return isinstance(status, NodeStatus) and status.identity == member.identity
 
 
 def _wait_for_majority(settings: Settings, config: Config, newest: NodeStatus, deadline: float) -> None:
@@ -243,16 +286,23 @@ def _is_shut_out(status: NodeStatus | NodeError | None, newest: NodeStatus) -> b
 def _wait_for_learners(apis: dict[NodeId, NodeApi], deadline: float) -> None:
     """Until the new nodes have caught up, without a vote."""
     while True:
-        behind = [
-            f"node {node}: {status if isinstance(status, NodeError) else _progress(status.learner)}"
-            for node, status in all_statuses(apis).items()
-            if isinstance(status, NodeError) or (status.learner is not None and not status.learner.is_caught_up)
-        ]
+        behind = [f"node {node}: {lack}" for node, status in all_statuses(apis).items() if (lack := _lack(status))]
         if not behind:
             return
         if time.monotonic() >= deadline:
             fail(f"{'; '.join(behind)}. Nothing was changed; type it again, or with a longer --wait", EXIT_UNKNOWN)
         time.sleep(LOOK_S)
+
+
+def _lack(status: NodeStatus | NodeError) -> str:
+    """Why a new node cannot be let in now."""
+    if isinstance(status, NodeError):
+        return str(status)
+    if status.is_starting:
+        return "it reads its log"
+    if status.disk.state == "full":
+        return "its disk is full"
+    return "" if status.learner is None or status.learner.is_caught_up else _progress(status.learner)
 
 
 def _progress(learner: LearnerStatus | None) -> str:
@@ -297,23 +347,32 @@ def _change(
     before = [settings.api(config, member) for member in newest.members]  # one that has to go may lead
     after = {NodeId(member.node): settings.api(config, member) for member in wanted}
     order = {"epoch": newest.epoch, "members": wanted, "format": format_no}
-    asked_s = float("-inf")
+    asked_s, refusals = float("-inf"), list[str]()
     while True:
         looked_s = time.monotonic()
-        seen = [status for status in all_statuses(after).values() if isinstance(status, NodeStatus)]
-        ahead = [status for status in seen if status.epoch > newest.epoch]
+        statuses = all_statuses(after)
+        ahead = [one for one in statuses.values() if isinstance(one, NodeStatus) and one.epoch > newest.epoch]
         if any((status.members, status.format) != (wanted, format_no) for status in ahead):
             fail("somebody else has changed the members meanwhile: look at them and ask again")
         is_decided = bool(ahead)
         if is_decided and sum(status.ready for status in ahead) >= up:
             return
         now = time.monotonic()
-        if not is_decided and now - asked_s >= ASK_AGAIN_S:
+        there = [str(member.node) for member in wanted if _is_there(member, statuses)]
+        if len(there) <= len(wanted) // 2:  # they have gone since the first look
+            refusals = [f"of the new members only {', '.join(there) or 'none'} answer: they could not go on"]
+        elif not is_decided and now - asked_s >= ASK_AGAIN_S:
             asked_s, refusals = now, _ask(before, order)
             before.reverse()  # one that is cut off may take every order
+        if now >= deadline and is_decided:
+            waiting = [
+                f"node {node}: {one if isinstance(one, NodeError) else one.not_ready or 'it is not there yet'}"
+                for node, one in statuses.items()
+                if not (one in ahead and isinstance(one, NodeStatus) and one.ready)
+            ]
+            fail(f"the members have changed, but {'; '.join(waiting)}", EXIT_UNKNOWN)
         if now >= deadline:
-            waiting = [f"node {status.node}: {status.not_ready}" for status in seen if not status.ready]
-            fail("; ".join(waiting if is_decided else refusals), EXIT_UNKNOWN)
+            fail("; ".join(refusals), EXIT_UNKNOWN)
         time.sleep(max(POLL_S, time.monotonic() - looked_s))  # they have other things to do
 
 

@@ -99,6 +99,10 @@ def _check_others(settings: Settings, config: Config, one: NodeId, identities: d
         fail(
             f"node {ready[0]} serves clients, so nothing is lost: start node {one}, or let it in: paxosctl members set"
         )
+    if starting := [status.node for status in seen if status.is_starting]:
+        fail(f"node {starting[0]} reads its log, so nobody knows yet what it has: wait for it, or stop it")
+    if len(config.nodes) == 1:
+        fail(f"node {one} is the only member, so it needs no rescue: start it")
     if len(up) + 1 > len(config.nodes) // 2:
         fail(
             f"node {' and '.join(map(str, up))} still has data: start node {one}, and a majority goes on by itself. "

@@ -141,7 +141,7 @@ def _title(name: str, statuses: Statuses, known: Mapping[NodeId, NodeStatus], st
         text.append("no majority", "bold red")
     elif is_served(known.values()):
         text.append("every node serves", "bold green")
-    elif starting or any(status.role == "starting" for status in known.values()):
+    elif starting or any(status.is_starting for status in known.values()):
         text.append("starting …", "bold yellow")
     else:
         text.append("no node serves" if is_leaderless(known.values()) else "no leader", "bold red")

@@ -116,6 +116,9 @@ class Learner:
         source = max(serving, key=lambda one: (one.epoch, one.role != "leader"))
         if identity in [seat.identity for seat in source.seats]:
             return  # the seal has passed
+        if source.settings and source.settings != self._shared.digest_without_members():
+            self.forget(f"node {source.node} has other settings: give both the same cluster file")
+            return  # the members would refuse it, and might have no majority without it
         self._sources = sorted(self._apis_at(source.seats).values(), key=lambda api: api.node != source.node)
         self.rescue, self._failures = source.rescue, 0
         try:

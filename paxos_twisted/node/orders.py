@@ -46,7 +46,7 @@ from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.inputs import Inputs
 from paxos_twisted.storage.archive import GONE, Passage, seal_passage
 from paxos_twisted.storage.backup import Head, stream
-from paxos_twisted.types import NO_NODE, NodeId, Slot
+from paxos_twisted.types import NO_NODE, NO_SLOT, NodeId, Slot
 from paxos_twisted.wire.client import NoLeader
 from paxos_twisted.wire.client import Reply as ClientReply
 
@@ -106,8 +106,9 @@ class Orders:
 
     def backup(self, order: dict[str, Any]) -> "Deferred[Reply]":
         """The state of the cluster, as a stream (see `paxos_twisted.storage.backup`). It has everything that was
-        answered before, unless {"stale": true} is content with what this node has, also without a majority. With
-        {"whole": true} another node can go on with it. For {"learner": an id} the log behind it is kept.
+        answered before (with EPaxos: a second before), unless {"stale": true} is content with what this node has, also
+        without a majority. With {"whole": true} another node can go on with it. For {"learner": an id} the log behind
+        it is kept.
 
         Raises:
             Refusal: this node cannot tell whether it has everything.
@@ -123,7 +124,11 @@ class Orders:
             else:
                 done.callback(self._stream(driver, driver.state.photograph(), learner))
 
-        if is_stale or not driver.is_ordered:  # without a leader nobody could tell
+        if not driver.participation.standing.founders and driver.state.applied == NO_SLOT:
+            raise Refusal(f"node {driver.node} is no member yet, so it has nothing to give")
+        if not (is_stale or driver.is_ordered) and driver.lack:
+            raise Refusal(f"{driver.lack}; so this node cannot tell whether it has everything")
+        if is_stale or not driver.is_ordered:  # without a leader, a node knows only that it is not far behind
             self._inputs.call(take)
         else:
             moment = _Moment()

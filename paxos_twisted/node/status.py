@@ -107,6 +107,7 @@ def status(
         "epoch": driver.participation.standing.epoch,
         "format": driver.state.application.format,
         "newest_format": NEWEST,
+        "settings": config.shared.digest_without_members(),
         "rescue": driver.participation.standing.rescue,
         "members": _members(config, driver),
         "since_ms": since_ms,

@@ -179,6 +179,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
     """Of the cluster, see `paxos_twisted.formats`."""
     newest_format: int = 0
     """The newest one that this node knows."""
+    settings: str = ""
+    """Digest of what must be equal on all nodes, without the members."""
     rescue: str = ""
     """Date and a random word of the last rescue; empty: there was none."""
     members: list[MemberStatus] = []
@@ -186,6 +188,11 @@ class NodeStatus(msgspec.Struct, frozen=True):
     """When this node has first seen each of them as a member, since 1970, by their ids."""
     learner: LearnerStatus | None = None
     """None: its data directory is not a new one."""
+
+    @property
+    def is_starting(self) -> bool:
+        """It still reads its log, and has said nothing but its name."""
+        return self.role == "starting"
 
     @property
     def seats(self) -> tuple[Seat, ...]:

@@ -56,7 +56,7 @@ def test_an_interrupted_command_says_so_and_has_an_exit_code_of_its_own() -> Non
 def config(tmp_path: Path) -> Path:
     """A configuration whose nodes are all dead."""
     path = tmp_path / "cluster.yml"
-    assert CliRunner().invoke(main.cli, ["config", "make", "--out", str(path)]).exit_code == 0
+    assert CliRunner().invoke(main.cli, ["config", "make", "--cluster", "test", "--out", str(path)]).exit_code == 0
     return path
 
 

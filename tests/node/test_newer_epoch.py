@@ -5,8 +5,10 @@ from unittest.mock import MagicMock
 
 import pytest
 
+from paxos_twisted.config.config import make_config, parse
 from paxos_twisted.core.standing import Standing
 from paxos_twisted.node import epochs
+from paxos_twisted.node.learner import Learner
 from paxos_twisted.observe.node_api import MemberStatus, NodeStatus
 from paxos_twisted.types import NO_SLOT, NodeId, Slot
 
@@ -49,3 +51,12 @@ def test_no_log_is_given_up_for_the_empty_state_of_a_node_that_lost_its_snapshot
 
 def test_a_node_of_another_cluster_shuts_nobody_out(monkeypatch: pytest.MonkeyPatch) -> None:
     assert found_among(monkeypatch, ahead(1, 20, cluster="other", members=MEMBERS[:1])) is None
+
+
+def test_a_node_with_other_settings_does_not_catch_up() -> None:
+    """Once it was let in, the members would refuse it."""
+    apis_at = MagicMock()
+    learner = Learner(NodeId(4), parse(make_config(1, cluster="demo"), "cluster.yml").shared, apis_at)
+    learner.begin([ahead(1, 20, ready=True, settings="others")], "disk 4")
+    assert "node 1 has other settings" in learner.status.trouble
+    assert not apis_at.called

@@ -1,0 +1,158 @@
+"""Changes of members, backups, archives and rescues, while nodes start, die, or are not what the file says."""
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner, Result
+from msgspec.structs import replace
+from statuses import DEAD, status
+
+from paxos_twisted.config.config import load, make_config
+from paxos_twisted.ctl import archive, backup_commands, main
+from paxos_twisted.ctl.command_line import Settings
+from paxos_twisted.observe.node_api import DiskStatus, LearnerStatus, MemberStatus, NodeApi, NodeStatus
+from paxos_twisted.types import NodeId
+
+CAUGHT_UP = LearnerStatus(9, is_caught_up=True)
+
+
+def member(node: int, port: int = 7100) -> MemberStatus:
+    return MemberStatus(node, f"127.0.0.1:{port + node}", f"127.0.0.1:{port + 100 + node}", f"disk {node}")
+
+
+class Nodes:
+    """Stands in for the pages of all nodes. The file names nodes 1 to 3."""
+
+    def __init__(self, config: Path) -> None:
+        self.config = config
+        self.at: dict[str, NodeStatus] = {}
+        self.orders: list[list[MemberStatus]] = []
+        self.dies_at: dict[str, list[int]] = {}
+        """Who dies when such an order is given."""
+
+    def run(self, *members: MemberStatus) -> None:
+        for one in members:
+            self.at[one.http] = status(one.node, identity=one.identity, members=list(members))
+
+    def learn(self, node: int, **more: Any) -> None:
+        usual = {"identity": f"disk {node}", "members": [member(node)], "learner": CAUGHT_UP, "ready": False}
+        self.at[member(node).http] = status(node, 0, **(usual | more))
+
+    def start(self, node: int) -> None:
+        """It reads its log."""
+        self.at[member(node).http] = NodeStatus("test", node)
+
+    def status(self, api: NodeApi) -> NodeStatus:
+        if str(api.address) not in self.at:
+            raise DEAD
+        return self.at[str(api.address)]
+
+    def order(self, api: NodeApi, name: str, body: Mapping[str, Any]) -> Any:
+        self.status(api)
+        self.at = {at: one for at, one in self.at.items() if one.node not in self.dies_at.get(name, ())}
+        if name == "members":
+            self.orders.append(body["members"])
+            entered = {"epoch": 1, "members": body["members"], "ready": True, "learner": None}
+            self.at = {at: replace(one, **entered) for at, one in self.at.items()}
+        return {"slot": -1}
+
+    def type(self, words: str) -> Result:
+        return CliRunner(env={"COLUMNS": "999"}).invoke(main.cli, [*words.split(), "--config", str(self.config)])
+
+    def change(self, words: str) -> Result:
+        return self.type(f"members {words} --wait 1ms")
+
+
+@pytest.fixture
+def nodes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Nodes:
+    made = Nodes(tmp_path / "cluster.yml")
+    made.config.write_text(make_config(1, cluster="test", ports=[(7100 + node, 7200 + node) for node in (1, 2, 3)]))
+    monkeypatch.setattr(NodeApi, "status", lambda api: made.status(api))  # noqa: PLW0108 - it gets no `self` otherwise
+    monkeypatch.setattr(NodeApi, "order", lambda *given: made.order(*given))  # noqa: PLW0108
+    monkeypatch.setattr("time.sleep", lambda _: None)
+    return made
+
+
+def test_a_member_that_reads_its_log_is_not_taken_for_a_new_node(nodes: Nodes) -> None:
+    nodes.run(member(1), member(2), member(3))
+    nodes.start(3)
+    assert "nothing to do" in nodes.change("set").stderr
+    assert not nodes.orders
+
+
+def test_a_new_node_that_starts_is_not_let_in_without_a_name(nodes: Nodes) -> None:
+    nodes.run(member(1))
+    nodes.learn(2)
+    nodes.start(3)
+    assert "node 3 is to become a member, but does not answer (it reads its log)" in nodes.change("add 2 3").stderr
+    assert not nodes.orders
+
+
+def test_an_old_file_moves_nobody_back_and_hides_nobody(nodes: Nodes) -> None:
+    staying = [member(3, port=9000), member(4), member(5)]
+    nodes.run(member(1), member(2), *staying)
+    assert nodes.type("members").stdout.count("follower") == 4
+    assert nodes.type("members remove 1 2").exit_code == 0
+    assert nodes.orders == [staying]
+
+
+@pytest.mark.parametrize(
+    ("wrong", "why"),
+    [
+        ({"disk": DiskStatus("full")}, "node 3: its disk is full"),
+        ({"members": [member(3, port=9000)]}, "node 3 has the address 127.0.0.1:9003 in its own file"),
+        ({"cluster": "other"}, "it belongs to cluster other"),
+    ],
+)
+def test_a_new_node_that_could_not_take_part_is_not_let_in(nodes: Nodes, wrong: dict[str, Any], why: str) -> None:
+    nodes.run(member(1))
+    nodes.learn(2)
+    nodes.learn(3, **wrong)
+    assert why in nodes.change("set").stderr
+    assert not nodes.orders
+
+
+def test_nothing_is_ordered_when_the_new_majority_has_died_during_the_preparations(nodes: Nodes) -> None:
+    nodes.run(member(1))
+    nodes.learn(2)
+    nodes.learn(3)
+    nodes.dies_at["snapshot"] = [2, 3]
+    assert "of the new members only 1 answer" in nodes.change("set").stderr
+    assert not nodes.orders
+
+
+def test_a_node_that_dies_in_the_step_is_named(nodes: Nodes) -> None:
+    nodes.run(member(1))
+    nodes.learn(2)
+    nodes.learn(3)
+    nodes.dies_at["members"] = [3]
+    done = nodes.type("members set --wait 300ms")
+    assert (done.exit_code, done.stderr.startswith("the members have changed, but node 3: ")) == (4, True), done.stderr
+
+
+def test_an_archive_does_not_forget_the_members_because_one_reads_its_log(nodes: Nodes, tmp_path: Path) -> None:
+    nodes.run(member(1), member(2), member(3))
+    nodes.start(1)
+    assert list(archive.Archive(Settings(), load(nodes.config), tmp_path, None)._look()) == [1, 2, 3]
+
+
+def test_without_a_majority_the_node_that_knows_most_is_backed_up(nodes: Nodes) -> None:
+    nodes.learn(1)
+    nodes.at[member(2).http] = status(2, 5, ready=False)
+    nodes.at[member(3).http] = status(3, 8, ready=False)
+    asked = backup_commands.least_busy(Settings().apis(load(nodes.config)))
+    assert asked is not None
+    assert asked.node == NodeId(3)
+
+
+def test_nothing_is_rescued_while_another_node_reads_its_log(nodes: Nodes) -> None:
+    nodes.start(1)
+    assert "node 1 reads its log" in nodes.type("rescue 3 --yes").stderr
+
+
+def test_a_cluster_of_one_needs_no_rescue(nodes: Nodes) -> None:
+    """As when the command is repeated."""
+    nodes.config.write_text(make_config(0, cluster="test"))
+    assert "node 1 is the only member" in nodes.type("rescue 1 --yes").stderr
