@@ -1,49 +1,79 @@
-"""What a release has written and said, this version reads."""
+"""What a release has written and said, this version reads; and what this version says, a release would."""
 
 import shutil
 import tarfile
 from pathlib import Path
 
-import msgspec
 import pytest
 from click.testing import CliRunner
+from msgspec.msgpack import Decoder, decode, encode
 
-from golden.released import PAID, RELEASES, local
+from golden import conversations
+from golden.conversations import ONE, Asked, Pages, Turn, balance, learn, parts_of, played, rescued, running, until
+from golden.released import PAID, RELEASES
 from paxos_twisted.apps.bank.state_machine import BALANCE, BankOp
-from paxos_twisted.config.config import load
+from paxos_twisted.config.config import Config, load
 from paxos_twisted.ctl import main
 from paxos_twisted.ctl.rescue import read_rest
-from paxos_twisted.net.greeting import read_hello
+from paxos_twisted.lab.local.ports import free_ports
 from paxos_twisted.node.assemble import message_type
-from paxos_twisted.types import NodeId
-from paxos_twisted.wire.handshake import PeerHello
-
-ONE = NodeId(1)
 
 
-@pytest.mark.parametrize("archive", sorted(RELEASES.glob("*/*")), ids=lambda path: f"{path.parent.name}-{path.stem}")
-def test_data_backups_and_greetings_of_a_release_are_understood(archive: Path, tmp_path: Path) -> None:
-    with tarfile.open(archive) as packed:
+@pytest.fixture(params=sorted(RELEASES.glob("*/*")), ids=lambda path: f"{path.parent.name}-{path.stem}")
+def released(request: pytest.FixtureRequest, tmp_path: Path) -> Config:
+    """An archive, unpacked into `tmp_path`."""
+    with tarfile.open(request.param) as packed:
         packed.extractall(tmp_path, filter="data")
-    config = load(tmp_path / "cluster.yml")
+    return load(tmp_path / "cluster.yml")
 
-    def paid(folder: Path) -> dict[int, int]:
-        bank = read_rest(config, ONE, folder).state.application
+
+@pytest.fixture
+def config(released: Config, tmp_path: Path) -> Config:
+    """The same on ports that are free."""
+    text = released.path.read_text()
+    addresses = [address for node in released.nodes for address in (node.address, node.http)]
+    for address, port in zip(addresses, free_ports(len(addresses)), strict=True):
+        text = text.replace(str(address), f"127.0.0.1:@{port}")
+    (tmp_path / "here.yml").write_text(text.replace("@", ""))
+    return load(tmp_path / "here.yml")
+
+
+def test_data_and_backups_of_a_release_are_read(released: Config, tmp_path: Path) -> None:
+    def paid() -> dict[int, int]:
+        bank = read_rest(released, ONE, tmp_path / "data/1").state.application
         return {account: bank.apply(BankOp(BALANCE, account), 0).balance for account in PAID}
 
-    assert paid(tmp_path / "data/1") == PAID
-
+    assert paid() == PAID
     shutil.rmtree(tmp_path / "data/1")
-    words = ["--config", str(config.path), "restore", str(tmp_path / "bank.backup"), "1"]
-    done = CliRunner().invoke(main.cli, words)
+    done = CliRunner().invoke(main.cli, ["--config", str(released.path), "restore", str(tmp_path / "bank.backup"), "1"])
     assert done.exit_code == 0, done.output
-    assert paid(tmp_path / "data/1") == PAID
+    assert paid() == PAID
 
-    decode = msgspec.msgpack.Decoder(message_type(config)).decode
-    for name, message in msgspec.msgpack.decode((tmp_path / "messages").read_bytes()).items():
-        assert type(decode(message)).__name__ == name
 
-    hello = read_hello((tmp_path / "hello").read_bytes())
-    assert isinstance(hello, PeerHello)
-    ours = msgspec.structs.replace(local(config, 1), format=hello.version)  # it stays until `members upgrade`
-    assert ours.check_peer(hello) is None  # the same settings, too
+def test_each_message_of_a_release_is_read_and_said_alike(released: Config, tmp_path: Path) -> None:
+    read = Decoder(message_type(released)).decode
+    for name, payload in decode((tmp_path / "messages").read_bytes()).items():
+        assert type(read(payload)).__name__ == name
+        assert conversations.begins_with(decode(encode(read(payload))), decode(payload))
+
+
+@pytest.mark.integration
+def test_a_node_votes_and_decides_with_peers_of_a_release(released: Config, config: Config, tmp_path: Path) -> None:
+    with running(config) as node, played(config, released) as play:
+        play(decode((tmp_path / "peers").read_bytes(), type=list[Turn]))
+        until(lambda: balance(node) == 5)
+
+
+@pytest.mark.integration
+def test_a_node_answers_clients_and_learners_of_a_release(released: Config, config: Config, tmp_path: Path) -> None:
+    client = decode((tmp_path / "client").read_bytes(), type=list[Turn])
+    pages = Pages(config)
+    with rescued(config), played(config, released) as play:
+        assert learn(config, pages, lambda: play(client)) == 3
+    recorded = decode((tmp_path / "learner").read_bytes(), type=Asked)
+    for (path, _, new), (_, _, old) in zip(pages.asked, recorded, strict=True):
+        assert not list(conversations.unfit(parts_of(path, new), parts_of(path, old), path))
+
+
+def test_a_learner_catches_up_with_a_node_of_a_release(released: Config, tmp_path: Path) -> None:
+    assert learn(released, Pages(released, decode((tmp_path / "learner").read_bytes(), type=Asked))) == 3
