@@ -57,6 +57,8 @@ def export(settings: Settings, /, file: Path, until: Point | None, **given: Any)
     `restore` takes such lines like a backup.
     """
     settings.take(**given)
+    if until is not None and not file.is_dir():
+        raise click.UsageError("A backup has one state only. --until is for the folder of an archive.")
     for line in lines_of(read_archive(file, until) if file.is_dir() else read_backup(file)):
         click.echo(line)
 
@@ -80,11 +82,14 @@ def read_lines(file: Path, config: Config) -> Found:
                     one = msgspec.json.decode(line, type=_Read)
                     table = tables[one.table]
                     key, row = msgspec.json.decode(b"[%b,%b]" % (one.key, one.row), type=table.row_type)
+                    msgspec.msgpack.encode((key, row))  # JSON has larger numbers than a snapshot
                 except KeyError:
                     fail(f"{file}, line {number}: a {shared.application} has no table {one.table!r}")
-                except (msgspec.DecodeError, UnicodeDecodeError) as error:
+                except (msgspec.DecodeError, UnicodeDecodeError, OverflowError, RecursionError) as error:
                     fail(f"{file}, line {number}: {error}")
-                table.writable(key)[key] = row
+                if key in (rows := table.writable(key)):
+                    fail(f"{file}, line {number}: this key was there before")
+                rows[key] = row
     except OSError as error:
         disk_failed(error, file)
     application.derive()

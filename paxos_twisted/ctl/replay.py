@@ -19,7 +19,7 @@ from paxos_twisted.core.engine import DecidedRun
 from paxos_twisted.core.registry import ENGINES
 from paxos_twisted.core.replicated import ReplicatedState, SnapshotError, digest_of, pieces_of, replay
 from paxos_twisted.ctl.command_line import fail
-from paxos_twisted.storage.archive import BACKUP, Read, logs_in, passages
+from paxos_twisted.storage.archive import BACKUP, Read, is_damaged, logs_in, passages
 from paxos_twisted.storage.backup import Backup, BackupError, Head
 from paxos_twisted.types import Slot
 
@@ -100,7 +100,11 @@ def read_archive(folder: Path, until: Point | None) -> Found:
         fail(f"{folder} begins later: {date(logs[0][1].date_ms)}, after slot {logs[0][1].passage.slot}")
     path = begun[-1]
     again = Replay(read_backup(path.with_suffix(BACKUP)))
-    if not again.go_on(path, until):
+    is_there = again.go_on(path, until)
+    if until is None:  # else the point was reached, or that is told
+        for damaged in (one for one in logs_in(folder) if one >= path and is_damaged(one)):
+            click.echo(f"{damaged} is damaged: what came after slot {again.state.applied} is lost", err=True)
+    if not is_there:
         fail(
             f"{folder} has nothing between {date(again.date_ms)}, after slot {again.state.applied}, and the next "
             "backup; it can restore what is before or after that"
@@ -177,7 +181,7 @@ class Stretch(NamedTuple):
 
 def check_archive(folder: Path) -> Iterator[Stretch]:
     """Apply everything in an archive, and compare each backup with the state to which the commands before it lead. The
-    program ends at the first thing that is wrong."""
+    program ends at the first state that is wrong; or, if a log is damaged, when all that is left was told."""
     logs = logs_in(folder)
     if not logs:
         fail(f"{folder} is no archive: `paxosctl archive` makes one")
@@ -201,3 +205,5 @@ def check_archive(folder: Path) -> Iterator[Stretch]:
             again.date_ms,
             is_followed=following is None or (until is not None and is_there),
         )
+    if damaged := [str(path) for path in logs if is_damaged(path)]:
+        fail(f"{', '.join(damaged)}: damaged; what is not named above cannot be restored")

@@ -11,7 +11,7 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
-from zlib import compress, crc32, decompress
+from zlib import compress, crc32, decompress, decompressobj
 from zlib import error as ZlibError
 
 import msgspec
@@ -26,6 +26,8 @@ GONE: Final = 410
 BACKUP: Final = ".backup"
 LOG: Final = ".log"
 
+PAGE_BYTES_MAX: Final = 64 * 1024 * 1024
+"""No page is so long."""
 
 QUIET_MS: Final = 60_000
 """That nothing was asked of the cluster is written down so often."""
@@ -114,7 +116,9 @@ def passages(path: Path) -> Iterator[Read]:
     end: tuple[str, Slot] | None = None
     with path.open("rb") as file:
         while len(head := file.read(4)) == 4:
-            data = file.read(int.from_bytes(head, "big"))
+            data = file.read(min(size := int.from_bytes(head, "big"), PAGE_BYTES_MAX))
+            if len(data) != size:
+                return
             try:
                 page = _page.decode(decompress(data))
                 passage = open_passage(page.sealed)
@@ -124,6 +128,27 @@ def passages(path: Path) -> Iterator[Read]:
                 return
             end = passage.end
             yield Read(passage, page.date_ms, file.tell())
+
+
+def is_damaged(path: Path) -> bool:
+    """Whether `passages` leaves out something that was written. A last write that has not ended does not count.
+
+    Raises:
+        OSError: it cannot be read.
+    """
+    size = path.stat().st_size  # first: more may be written meanwhile
+    stop = max((read.stop for read in passages(path)), default=0)
+    with path.open("rb") as file:
+        file.seek(stop)
+        head, data = file.read(4), file.read(max(0, min(size - stop - 4, PAGE_BYTES_MAX)))
+    if not any(data):
+        return False  # a power cut may leave zeros
+    page = decompressobj()
+    try:
+        page.decompress(data, PAGE_BYTES_MAX)
+    except ZlibError:
+        return True
+    return page.eof or len(data) >= min(int.from_bytes(head, "big"), PAGE_BYTES_MAX)
 
 
 class LogFile:

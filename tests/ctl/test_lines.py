@@ -52,6 +52,9 @@ def test_every_row_comes_back(tmp_path: Path, name: str) -> None:
     [
         ('{"table": "accounts", "key": "x", "row": 1}', "line 1: Expected `int`"),
         ('{"table": "rooms", "key": 1, "row": 1}', "a bank has no table 'rooms'"),
+        (f'{{"table": "accounts", "key": 1, "row": {1 << 70}}}', "line 1: can't serialize"),
+        pytest.param('{"table": "accounts", "key": 1, "row": ' + "[" * 9999, "line 1: maximum recursion", id="deep"),
+        ('{"table": "accounts", "key": 1, "row": 1}\n' * 2, "line 2: this key was there before"),
         ("hello", "line 1: JSON is malformed"),
     ],
 )

@@ -155,6 +155,25 @@ def test_damage_ends_a_log_and_nothing_is_written_behind_it(folder: Path, damage
     assert newest_log(folder) is None
 
 
+@pytest.mark.parametrize("where", [0, 3, 20, -9], ids=["a length", "the end of it", "a first page", "the last page"])
+def test_damage_is_told_and_fails_a_check(folder: Path, where: int, capsys: pytest.CaptureFixture[str]) -> None:
+    path = folder / "0035.log"
+    data = bytearray(path.read_bytes())
+    data[where] ^= 0x40
+    path.write_bytes(data)
+    assert paid(folder) < 40
+    assert "0035.log is damaged" in capsys.readouterr().err
+    with pytest.raises(SystemExit):
+        list(check_archive(folder))
+
+
+@pytest.mark.parametrize("torn", [_cut, lambda data: data + bytes(50), lambda data: data + b"\0\0"])
+def test_a_write_that_has_not_ended_is_no_damage(folder: Path, torn: Callable[[bytes], bytes]) -> None:
+    path = folder / "0035.log"
+    path.write_bytes(torn(path.read_bytes()))
+    assert len(list(check_archive(folder))) == 3
+
+
 def test_a_log_can_go_on_if_its_program_was_ended_during_a_sync(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
