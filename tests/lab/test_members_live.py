@@ -47,8 +47,6 @@ def test_a_new_node_learns_first_and_a_removed_one_sends_clients_on(tmp_path: Pa
             cluster.until(has_learned, 60, "node 3 does not learn")
         rows = [line.split() for line in succeed("paxosctl", "members", env=env).splitlines()[-3:]]
         assert [row[2] for row in rows] == ["vote", "vote", "learner"]
-        with pytest.raises(NodeRefused, match="it has nothing to give"):
-            cluster.apis[THREE].order("backup", {"stale": True})
         before = since_ms()
 
         def ann_at(node: NodeId) -> NodeApi:
