@@ -47,6 +47,10 @@ from paxos_twisted.types import NodeId
 PATIENCE_S = 30.0
 """A node that sends nothing for so long has gone."""
 
+TRIES = 3
+AGAIN_S = 0.5
+"""A node may die while it gives its state, or be asked just when the leader or the members change."""
+
 
 @click.command()
 @click.argument("file", type=click.Path(path_type=Path))
@@ -74,15 +78,20 @@ def backup(settings: Settings, /, file: Path, node: int | None, stale: bool, ver
     apis = settings.apis(config)
     if node is not None:
         chosen(config, str(node))
-    asked = apis[NodeId(node)] if node is not None else least_busy(apis)
-    if asked is None:
-        fail("no node answers", EXIT_UNKNOWN)
     started = time.monotonic()
-    try:
-        found = fetch(asked, file, is_stale=stale)
-    except (NodeError, BackupError) as error:
-        fail(f"node {asked.node}: {error}")
-    _say(settings, file, found, f"was written in {time.monotonic() - started:.1f} s, from node {asked.node}")
+    for tries_left in reversed(range(TRIES)):
+        asked = apis[NodeId(node)] if node is not None else least_busy(apis)
+        if asked is None:
+            fail("no node answers", EXIT_UNKNOWN)
+        try:
+            found = fetch(asked, file, is_stale=stale)
+        except (NodeError, BackupError) as error:
+            if not tries_left:
+                fail(f"node {asked.node}: {error}")
+            time.sleep(AGAIN_S)
+        else:
+            _say(settings, file, found, f"was written in {time.monotonic() - started:.1f} s, from node {asked.node}")
+            return
 
 
 def least_busy(apis: dict[NodeId, NodeApi]) -> NodeApi | None:

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner, Result
@@ -145,6 +146,19 @@ def test_without_a_majority_the_node_that_knows_most_is_backed_up(nodes: Nodes) 
     asked = backup_commands.least_busy(Settings().apis(load(nodes.config)))
     assert asked is not None
     assert asked.node == NodeId(3)
+
+
+def test_another_node_gives_the_backup_if_the_first_one_dies(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fetch(api: NodeApi, file: Path, is_stale: bool) -> Mock:
+        if api.node == 2:
+            del nodes.at[str(api.address)]
+            raise DEAD
+        file.touch()
+        return Mock(head=Mock(date_ms=0))
+
+    nodes.run(member(1), member(2), member(3))
+    monkeypatch.setattr(backup_commands, "fetch", fetch)
+    assert "from node 3" in nodes.type(f"backup {nodes.config.with_name('one.backup')}").stdout
 
 
 def test_nothing_is_rescued_while_another_node_reads_its_log(nodes: Nodes) -> None:

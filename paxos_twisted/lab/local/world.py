@@ -178,6 +178,8 @@ class Processes(Live):
         with suppress(ClusterError):
             return await first
         self.mishaps.repeated += 1
+        if name in ("backup", "upgrade"):  # all are members; the other commands wait by themselves
+            await self.up()
         try:
             return await timed()
         except ClusterError as error:
@@ -185,20 +187,22 @@ class Processes(Live):
 
     async def _suffer(self, mishap: Mishap) -> None:
         """Wait for its moment, let it last, and end it. A node that learns or has left is never ready: it answers."""
-        fault, (node,) = mishap.fault, mishap.fault.nodes
+        fault, (node,), kind = mishap.fault, mishap.fault.nodes, mishap.fault.kind
         await deferLater(self.clock, mishap.after_s)
-        if fault.kind in SIGNALS:
+        if kind == CUT:
+            try:
+                await deferToThread(self.order, fault)
+            except ClusterError:  # it is no member just now, and takes no such order
+                kind = FREEZE
+        if kind in SIGNALS:
             process = self.cluster.process(node)
             assert process is not None
-            process.send(SIGNALS[fault.kind])
-        elif fault.kind == CUT:
-            with suppress(ClusterError):  # it is no member just now
-                await deferToThread(self.order, fault)
+            process.send(SIGNALS[kind])
         await deferLater(self.clock, mishap.hold_s)
-        if fault.kind == FREEZE:
+        if kind == FREEZE:
             self.cluster.thaw(node)
             return
-        if fault.kind == CUT:
+        if kind == CUT:
             with suppress(ClusterError):  # then a restart ends it
                 await deferToThread(partial(self.order, fault, is_over=True))
                 return
