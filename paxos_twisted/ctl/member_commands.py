@@ -9,6 +9,7 @@ import click
 from rich.console import Console
 from rich.table import Table
 
+from paxos_twisted.address import connect, parse_address
 from paxos_twisted.config.config import Config
 from paxos_twisted.core.standing import has_taken_over
 from paxos_twisted.ctl.command_line import (
@@ -23,7 +24,15 @@ from paxos_twisted.ctl.command_line import (
 )
 from paxos_twisted.ctl.screens import duration
 from paxos_twisted.observe.agreement import Statuses
-from paxos_twisted.observe.node_api import LearnerStatus, MemberStatus, NodeApi, NodeError, NodeStatus, all_statuses
+from paxos_twisted.observe.node_api import (
+    TIMEOUT_S,
+    LearnerStatus,
+    MemberStatus,
+    NodeApi,
+    NodeError,
+    NodeStatus,
+    all_statuses,
+)
 from paxos_twisted.types import NO_SLOT, NodeId
 
 POLL_S = 0.05
@@ -252,6 +261,7 @@ def _set(
         )
     apis = {NodeId(member.node): settings.api(config, member) for member in wanted}
     _wait_for_learners({node: apis[node] for node in up if node not in staying}, deadline)
+    _check_addresses([member for member in wanted if member.node in up], newest.members)
     _take_snapshots({node: apis[node] for node in up}, deadline)
     _change(config, settings, newest, wanted, len(up), deadline, newest.format)
 
@@ -260,6 +270,24 @@ def _is_there(member: MemberStatus, statuses: Statuses) -> bool:
     """Whether it answers, and has this data directory."""
     status = statuses.get(NodeId(member.node))
     return isinstance(status, NodeStatus) and status.identity == member.identity
+
+
+def _check_addresses(running: list[MemberStatus], before: list[MemberStatus]) -> None:
+    """So far we have only used HTTP; the members will dial another port. If a firewall keeps us from that port of all
+    nodes, we cannot tell."""
+    troubles = {}
+    for member in running if any(member not in before for member in running) else ():
+        try:
+            connect(parse_address(member.address), TIMEOUT_S).close()
+        except OSError as error:
+            troubles[member] = error.strerror or str(error)
+    for member, trouble in troubles.items():
+        if member not in before and len(troubles) < len(running):
+            fail(
+                f"node {member.node} cannot be reached at {member.address} ({trouble}), where the other members will "
+                "look for it. Check the address, and firewalls. Nothing was changed",
+                EXIT_UNKNOWN,
+            )
 
 
 def _wait_for_majority(settings: Settings, config: Config, newest: NodeStatus, deadline: float) -> None:

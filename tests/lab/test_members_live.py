@@ -171,6 +171,10 @@ def test_a_node_moves_to_another_address(tmp_path: Path) -> None:
         with subprocess.Popen(program) as process:
             try:
                 cluster.until(lambda: status() is not None, 60, "node 3 does not answer at its new address")
+                half = tmp_path / "half.yml"
+                half.write_text(text.replace(str(load(moved).node(THREE).address), "127.0.0.1:1"))
+                with pytest.raises(ClusterError, match=r"node 3 cannot be reached at 127\.0\.0\.1:1 "):
+                    upkeep.paxosctl(half, "members", "set", "--wait=100s")
                 upkeep.paxosctl(moved, "members", "set", "--wait=100s")
                 cluster.until(lambda: bool((now := status()) and now.ready), 60, "node 3 does not take part")
                 cluster.kill(ONE)
