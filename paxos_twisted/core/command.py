@@ -6,7 +6,7 @@ import msgspec
 from msgspec import Meta
 
 from paxos_twisted.formats import NEWEST
-from paxos_twisted.types import ClientId, NodeId, Slot
+from paxos_twisted.types import NO_NODE, ClientId, NodeId, Slot
 
 Op = TypeVar("Op")
 Ops = TypeVar("Ops")
@@ -98,6 +98,8 @@ class Seal(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False, forbid
     """Where replicas count their commands, and not alike: the next epoch counts from here on."""
     format: int = NEWEST
     """That of the next epoch, see `paxos_twisted.formats`."""
+    leader: NodeId = NO_NODE
+    """Who leads first there, without an election."""
 
     client: ClassVar[int] = -1
     seq: ClassVar[int] = 0

@@ -214,6 +214,10 @@ class Engine(Protocol):
         `paxos_twisted.core.readiness`."""
         ...
 
+    def begin_under(self, leader: NodeId) -> None:
+        """The log is new, and `leader` is to lead first. No node is told another one, and none is told twice."""
+        ...
+
     def resign(self, cause: str) -> None:
         """Give up leadership, if held, and do not seek it for a while: "asked" or "stopping"."""
         ...

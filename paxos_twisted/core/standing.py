@@ -25,6 +25,11 @@ def backup_of(identity: str) -> str:
     return identity.partition("+")[2]
 
 
+def start_of(life: str) -> str:
+    """Names the start of the program to which a life belongs: one process has another life in each epoch."""
+    return life.partition(".")[0]
+
+
 class PeerSeen(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """How far a peer was, at least: it may never come back with less."""
 
@@ -43,7 +48,7 @@ class Standing(msgspec.Struct, array_like=True, frozen=True, kw_only=True, tag=1
     is_member: bool = False
     """All of them have noted down the same, so the cluster has begun. Without that a node serves nobody."""
     lives: tuple[Word, ...] = ()
-    """A random word for each start as a member, the newest last."""
+    """A random word for each start as a member and for each epoch, the newest last. See `start_of`."""
     life_no: int = 0
     """How many such starts there were."""
     place: str = ""

@@ -27,7 +27,7 @@ from paxos_twisted.net.held import HeldMessages
 from paxos_twisted.net.link import PeerLink, Phase
 from paxos_twisted.net.reactor import DelayedCall
 from paxos_twisted.net.transport import Sockets
-from paxos_twisted.types import NodeId
+from paxos_twisted.types import NO_NODE, NodeId
 from paxos_twisted.wire.handshake import PeerHello, PeerWelcome, Rejected
 
 KEPT_S: Final = 1.0
@@ -110,15 +110,17 @@ class PeerLinks:
         for link in self.links.values():
             link.start()
 
-    def take_over(self, before: "PeerLinks", *, is_member: bool = True) -> None:
+    def take_over(self, before: "PeerLinks", *, is_member: bool = True, leader: NodeId = NO_NODE) -> None:
         """Start with the streams that the links of the epoch before have kept. Whoever is not needed for a majority is
-        dialled a little later: clients wait now, and handshakes take time."""
+        dialled a little later: clients wait now, and handshakes take time. Who is not the first `leader` needs only
+        that one."""
         for peer in sorted(self.links.keys() & before.links.keys()):
             self.links[peer].take_over(before.links[peer])
         missing = [link for link in self.links.values() if link.phase is Phase.STOPPED]
         may_wait = not is_member or len(missing) <= len(self.links) // 2
         for link in missing:
-            link.start(LATER_S if may_wait else 0.0)
+            is_needed = not may_wait and leader in (NO_NODE, self.local.node, link.peer)
+            link.start(0.0 if is_needed else LATER_S)
         before._next = self
         for stream in list(before.streams.values()):
             before.pass_on(stream)

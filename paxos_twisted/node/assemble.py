@@ -171,6 +171,7 @@ def assemble(
         identity=recovered.identity,
         place=store.place,
         standing=standing,
+        goes_on=before is not None,
         meter=Durations(metrics, events),
         clock=time.perf_counter,
         time=ProposerTime(application, date, random.Random(os.urandom(16))),

@@ -64,6 +64,8 @@ class Epoch(NamedTuple):
     seats: tuple[Seat, ...]
     rescue: str
     """See `paxos_twisted.core.standing.Standing`."""
+    leader: NodeId = NO_NODE
+    """Whom the seal names, if this node has applied it."""
 
 
 class Found(NamedTuple):
@@ -86,6 +88,8 @@ class Epochs(Service):
     def __init__(self, node: "NodeService") -> None:
         self.ended: tuple[Ended, ...] = ()
         """What archives may still want from before the members changed."""
+        self.leader = NO_NODE
+        """That of the epoch that has begun here last, see `Epoch`."""
         self._node = node
         self._since = Since(node.config.node(node.node).data_dir)
         self.learner = Learner(node.node, node.config.shared, self._apis_at)
@@ -105,9 +109,7 @@ class Epochs(Service):
         self.learner.is_stopped = True
         if self._next is not None and self._next.active():
             self._next.cancel()
-        for pause, timer in list(self._pauses.items()):
-            timer.cancel()
-            self._end(pause)
+        self._end_pauses_now()
 
     def pause(self) -> "Deferred[None]":
         """A learner makes its pause here, not at home: so it hears at once when the members have changed."""
@@ -115,6 +117,11 @@ class Epochs(Service):
         delay_s = LOOK_S if self._node.inputs.is_stopped else SOON_S
         self._pauses[pause] = self._node.reactor.callLater(delay_s, self._end, pause)
         return pause
+
+    def _end_pauses_now(self) -> None:
+        for pause, timer in list(self._pauses.items()):
+            timer.cancel()
+            self._end(pause)
 
     def _end_pauses_in(self, delay_s: float) -> None:
         for pause, timer in list(self._pauses.items()):
@@ -127,8 +134,7 @@ class Epochs(Service):
 
     def on_entered(self, before: Standing, now: Standing) -> None:
         """Tell the learners; a little later if a majority needs none of them, for their handshakes take time."""
-        are_needed = len({*before.founders} & {*now.founders}) <= len(now.founders) // 2
-        self._end_pauses_in(0 if are_needed else LATER_S)
+        self._end_pauses_in(0 if _needs_learners(before, now.seats) else LATER_S)
 
     def learner_status(self) -> LearnerStatus | None:
         """For /status."""
@@ -163,6 +169,9 @@ class Epochs(Service):
         if problem := problem_of(seal.format):
             self._node.fail(f"the next epoch {problem}", None)
             return
+        assert self._node.parts is not None
+        if _needs_learners(self._node.parts.driver.participation.standing, seal.members):
+            self._end_pauses_now()  # so they write their bridges while this node does
         parts = self._pause()
         # Clients still get the answers of this turn, and peers its messages.
         self._node.reactor.callLater(0, lambda: self._run(self._pass(parts, seal)))
@@ -185,7 +194,8 @@ class Epochs(Service):
         last, formats = state.applied, (state.application.format, seal.format)
         state.pass_seal(seal)
         self.ended = driver.tail.end(last, state.applied)
-        standing = self._leave(parts, Epoch(seal.epoch + 1, seal.members, driver.participation.standing.rescue))
+        rescue = driver.participation.standing.rescue
+        standing = self._leave(parts, Epoch(seal.epoch + 1, seal.members, rescue, seal.leader))
         if (written := cross(driver, standing, formats)) is not None:
             await self._node.go_on(written)
         else:
@@ -215,8 +225,10 @@ class Epochs(Service):
         parts.clients.give_up(f"the members have changed at node {node}; repeat the request, with the same seq")
         parts.driver.reads.give_up()
         self._is_told = self._is_saving = False
+        self.leader = epoch.leader
         old = msgspec.structs.replace(participation.standing, rescue=epoch.rescue)
-        return standing_in(epoch.number, epoch.seats, node, participation.identity, old, participation.place)
+        new = standing_in(epoch.number, epoch.seats, node, participation.identity, old, participation.place)
+        return participation.go_on(new)
 
     async def _start_anew(self, parts: Parts, standing: Standing, state: Callable[[], FirstState]) -> None:
         node, identity = self._node, parts.driver.participation.identity
@@ -227,7 +239,7 @@ class Epochs(Service):
             is_told = False
             while True:
                 try:
-                    await self._in_thread(partial(enter, standing, first))
+                    await self._in_thread(partial(enter, standing, first, node.store.durable_seq))
                     break
                 except (OSError, sqlite3.Error) as error:
                     if not is_full(error) or node.is_stopping:
@@ -330,7 +342,7 @@ class Epochs(Service):
         if (ended := learner.follow(identity, waits=waits)) is None:
             return None
         seal, learned = ended
-        return Found(Epoch(seal.epoch + 1, seal.members, learner.rescue), learned=learned)
+        return Found(Epoch(seal.epoch + 1, seal.members, learner.rescue, seal.leader), learned=learned)
 
     def _found(self, found: Found | None, parts: Parts) -> None:
         if found is None or parts is not self._node.parts or self._node.inputs.is_stopped or not self.running:
@@ -355,6 +367,11 @@ def hold_clients(parts: Parts, inputs: Inputs) -> None:
         return new is not old and (new.takes_commands or new.leader != NO_NODE or not new.participation.takes_part)
 
     parts.clients.arrivals.hold(is_over)
+
+
+def _needs_learners(before: Standing, seats: Sequence[Seat]) -> bool:
+    """Whether those that stay are no majority of the next members."""
+    return sum((seat.node, seat.identity) in before.founders for seat in seats) <= len(seats) // 2
 
 
 def _newest(

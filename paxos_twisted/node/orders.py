@@ -176,7 +176,7 @@ class Orders:
     def _passage(self, order: dict[str, Any], log_name: str, slot: int, learner: NodeId) -> Reply:
         driver = self._running(order).driver
         behind = driver.tail.behind(log_name, Slot(slot), learner)
-        if driver.lack and (behind is None or behind.is_all):  # others may have more
+        if driver.lack and driver.state.seal is None and (behind is None or behind.is_all):  # others may have more
             raise Refusal(f"node {driver.node} is not ready: {driver.lack}")
         if behind is None:
             raise Refusal(f"node {driver.node} does not know any more what came behind slot {slot}", GONE)

@@ -306,10 +306,11 @@ class NodeService(MultiService):
         if self.store.is_full:
             self.inputs.on_disk(DiskState.FULL)
         if _has_its_id(parts.driver):
-            parts.links.take_over(before.links, is_member=not recovered.standing.forgotten)
+            parts.links.take_over(before.links, is_member=not recovered.standing.forgotten, leader=self.epochs.leader)
         else:
             before.links.stop()
-        self.inputs.call(arrive, parts.driver, before.driver.participation.standing, int(time.monotonic() * 1000))
+        old, now_ms = before.driver.participation.standing, int(time.monotonic() * 1000)
+        self.inputs.call(arrive, parts.driver, old, self.epochs.leader, now_ms)
         if self._tune:
             self.reactor.callLater(COLLECT_S, gc.collect)
 

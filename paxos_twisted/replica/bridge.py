@@ -14,7 +14,10 @@ from paxos_twisted.core.engine import DecidedRun, LinkState
 from paxos_twisted.core.records import Bridge, SnapshotTaken
 from paxos_twisted.core.standing import Standing
 from paxos_twisted.replica.driver import Driver
-from paxos_twisted.types import Slot
+from paxos_twisted.types import NO_NODE, NodeId, Slot
+
+CALM_MS = 250
+"""The first snapshot of an epoch waits so long: clients wait for the first votes, and these for all writes before."""
 
 
 def cross(driver: Driver, standing: Standing, formats: tuple[int, int] | None = None) -> Standing | None:
@@ -48,11 +51,17 @@ def _write(
     return standing
 
 
-def arrive(driver: Driver, before: Standing, now_ms: int) -> None:
-    """Let the first driver of an epoch begin at once. Nobody waits for new members: they hear of the seal later."""
-    driver.on_tick(now_ms)
+def arrive(driver: Driver, before: Standing, leader: NodeId, now_ms: int) -> None:
+    """Let the first driver of an epoch begin at once. Nobody waits for new members: they hear of the seal later.
+    `leader`: whom the seal names, if this process has applied it; else NO_NODE."""
+    driver.snapshots.put_off(now_ms + CALM_MS)
     participation = driver.participation
-    if participation.takes_part and (driver.node, participation.identity) in before.founders:
+    if not participation.takes_part:
+        return
+    if (driver.node, participation.identity) in before.founders:
         for node, identity in participation.standing.founders:
             if (node, identity) not in before.founders:
                 driver.engine.on_link(node, LinkState.REFUSED)
+    if leader != NO_NODE:
+        driver.engine.begin_under(leader)
+    driver.on_tick(now_ms)

@@ -87,7 +87,7 @@ class Driver:
         snapshot: the durable snapshot, if any.
         floor: the log may lack the slots up to this one.
         last_record: number of the last record in the log.
-        identity, place, standing: of the data directory, see `paxos_twisted.replica.participation`.
+        identity, place, standing, goes_on: of the data directory, see `paxos_twisted.replica.participation`.
         word: makes random words.
         meter: counts durations, measured by `clock` (seconds, monotonic). Only the pace of snapshots depends on it.
         time: the wall clock for what this node proposes; needed by applications with stamps or deadlines.
@@ -113,6 +113,7 @@ class Driver:
         identity: str = "",
         place: str = "",
         standing: Standing = NEW,
+        goes_on: bool = False,
         word: Callable[[], str] = lambda: secrets.token_hex(4),
         meter: Meter | None = None,
         clock: Callable[[], float] = float,
@@ -152,6 +153,7 @@ class Driver:
             on_event=shell.on_event,
             stop=shell.stop,
             word=word,
+            goes_on=goes_on,
         )
         self.network: Network = self.participation
         self.tail = Tail(engine.adu, self.participation, state)
@@ -474,9 +476,18 @@ class Driver:
         node leads, reads wait: this leader may be the last to hear that it leads no more."""
         self.reads.sealed_round = self.engine.round
         self.intake.propose()
-        seal = Seal(self.state.epoch, seats, Slot(self.state.applied + self.intake.waiting + 1), format_no)
+        position = Slot(self.state.applied + self.intake.waiting + 1)
+        seal = Seal(self.state.epoch, seats, position, format_no, self._heir(seats))
         self.engine.on_propose(Batch(msgspec.msgpack.encode(seal), 1))
         self.shell.flush_soon()
+
+    def _heir(self, seats: tuple[Seat, ...]) -> NodeId:
+        """Who is to lead the next members: this node, or else one that is there and stays."""
+        if not self.is_ordered:
+            return NO_NODE
+        participation = self.participation
+        staying = [seat.node for seat in seats if (seat.node, seat.identity) in participation.standing.founders]
+        return self.node if self.node in staying else max(filter(participation.speaks_with, staying), default=NO_NODE)
 
     def change_users(self, change: UserChange, on_done: Callable[[Outcome], object]) -> None:
         """Propose it. `on_done` is told what has become of it when it is applied here; never, if it gets lost."""

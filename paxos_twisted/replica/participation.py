@@ -15,6 +15,9 @@ one that still has everything has noted down their old data directories, and nev
 Why each start has a random word: an older copy that was started and has written for a while is not shorter any more.
 But it does not remember the starts of the original.
 
+Why nobody waits for notes when an epoch begins: that is no start. The notes of peers that stay go with the node into
+the next log. It still gives each epoch a life, so that a copy from before cannot get there a second time unnoticed.
+
 Why a copy needs everybody's word: whoever is up may have been away when the original made its last promises. That it is
 a copy shows by the file itself, so no node that restarts where it was has to wait for anybody.
 """
@@ -27,7 +30,15 @@ import msgspec
 
 from paxos_twisted.core.engine import DiskState, LinkState
 from paxos_twisted.core.events import Event, Joined, PeerRefused, Shut, Waiting
-from paxos_twisted.core.standing import LIVES_KEPT, Introduction, PeerSeen, Standing, backup_of, what_is_missing
+from paxos_twisted.core.standing import (
+    LIVES_KEPT,
+    Introduction,
+    PeerSeen,
+    Standing,
+    backup_of,
+    start_of,
+    what_is_missing,
+)
 from paxos_twisted.replica.world import Network
 from paxos_twisted.replica.writes import Writes
 from paxos_twisted.types import NodeId
@@ -97,6 +108,7 @@ class Participation:
         on_event: is told of past facts.
         stop: ends the process, which has taken part and must not have.
         word: makes random words.
+        goes_on: this very process has made `standing` with `go_on`, and written it.
     """
 
     def __init__(
@@ -113,6 +125,7 @@ class Participation:
         on_event: Callable[[Event], None],
         stop: Callable[[str], None],
         word: Callable[[], str],
+        goes_on: bool = False,
     ) -> None:
         self.part = Part.FORGOTTEN if standing.forgotten else Part.ASKING
         self.takes_part = False
@@ -145,10 +158,24 @@ class Participation:
         self._now_ms = self._talked_ms = self._noted_ms = 0
         self._waits_from_ms: int | None = None
         self._complaint = ""
-        if standing.is_member and self.part is Part.ASKING and (standing.place == place or not place):
-            self._join()
-        else:
+        if not (standing.is_member and self.part is Part.ASKING and (standing.place == place or not place)):
             self._settle()
+        elif goes_on:
+            self.part, self.takes_part = Part.MEMBER, True
+        else:
+            self._join()
+
+    def go_on(self, standing: Standing) -> Standing:
+        """What the log of the next epoch begins with, if this node is `standing` there: so it can speak as soon as that
+        is written. Whoever is shut out now may begin anew there, so only notes of peers that take part are kept."""
+        old = self.standing
+        standing = msgspec.structs.replace(standing, lives=old.lives, life_no=old.life_no)
+        if not standing.is_member:
+            return standing
+        staying = {node for node, _ in {*old.founders} & {*standing.founders}}
+        kept = [self.seen[node] for node in sorted(staying & self._peers.keys()) if self._peers[node].is_open]
+        life = f"{start_of(old.lives[-1])}.{self._word()}" if self.takes_part else self._word()
+        return msgspec.structs.replace(_with_life(standing, life), peers=tuple(kept))
 
     # What the driver sends
 
@@ -313,7 +340,11 @@ class Participation:
         seen = self.seen.get(told.sender)
         if seen is None or seen.life != told.life:
             self.seen[told.sender] = PeerSeen(told.sender, told.life_no, told.life, told.progress)
-            peer.noted = self._save(self.standing)
+            if seen is not None and start_of(seen.life) == start_of(told.life):
+                self._writes.add_to_next(self._with_notes(self.standing))
+                self._has_news = True  # if there is no next write
+            else:
+                peer.noted = self._save(self.standing)
         peer.accepted = told.life
         self.on_progress(told.sender, told.progress)
 
@@ -386,16 +417,8 @@ class Participation:
 
     def _join(self) -> None:
         self.part, self.takes_part = Part.MEMBER, True
-        standing = self.standing
-        self._life_version = self._save(
-            msgspec.structs.replace(
-                standing,
-                is_member=True,
-                lives=(*standing.lives, self._word())[-LIVES_KEPT:],
-                life_no=standing.life_no + 1,
-                place=self.place,
-            )
-        )
+        standing = msgspec.structs.replace(self.standing, is_member=True, place=self.place)
+        self._life_version = self._save(_with_life(standing, self._word()))
 
     def _forget(self, why: str) -> None:
         """This node has been told that it has forgotten something."""
@@ -413,9 +436,7 @@ class Participation:
         """Replace the row in the data directory. Returns its version."""
         self._version += 1
         version = self._version
-        self.standing = standing = msgspec.structs.replace(
-            standing, peers=tuple(seen for _, seen in sorted(self.seen.items()))
-        )
+        self.standing = standing = self._with_notes(standing)
         if self._is_disk_full:
             self._safe = version
 
@@ -427,6 +448,9 @@ class Participation:
         self._writes.add(standing)
         self._writes.once_durable(on_durable)
         return version
+
+    def _with_notes(self, standing: Standing) -> Standing:
+        return msgspec.structs.replace(standing, peers=tuple(seen for _, seen in sorted(self.seen.items())))
 
     def _introduce(self, node: NodeId, peer: Peer) -> None:
         """Say who this node is: when that has changed, and again while there is no answer."""
@@ -467,6 +491,10 @@ class Participation:
         if self._now_ms - self._waits_from_ms >= PATIENCE_MS and problem != self._complaint:
             self._complaint = problem
             self._on_event(Waiting(problem))
+
+
+def _with_life(standing: Standing, life: str) -> Standing:
+    return msgspec.structs.replace(standing, lives=(*standing.lives, life)[-LIVES_KEPT:], life_no=standing.life_no + 1)
 
 
 def _gist(introduction: Introduction) -> Introduction:

@@ -163,6 +163,10 @@ class Snapshots:
         """Take a snapshot soon, whatever the interval says."""
         self._is_wanted = True
 
+    def put_off(self, until_ms: int) -> None:
+        """Begin none before."""
+        self._not_before_ms = until_ms
+
     @property
     def next_bytes(self) -> int:
         """What the snapshots to come need on the disk before the last one goes: the state grows by what is logged at

@@ -38,6 +38,7 @@ class Writes:
         self._soon = soon
         self._queue: deque[tuple[int, int, int, int]] = deque()  # (number, engine's number, last record, bytes)
         self._own: list[Record] = []
+        self._rider: Record | None = None  # goes first, so it is older than all of `_own`
         self._waiting: deque[tuple[int, Callable[[], None]]] = deque()  # (number, what to do once it is durable)
         self._is_behind = False
 
@@ -45,6 +46,13 @@ class Writes:
         """Records of the node itself, for the next write."""
         self._own.extend(records)
         self._soon()
+
+    def add_to_next(self, record: Record) -> None:
+        """The same, but no write is made for it alone: votes would wait behind that. It may replace the one before."""
+        if self._own:
+            self._own.append(record)
+        else:
+            self._rider = record
 
     def once_durable(self, action: Callable[[], None]) -> None:
         """Do `action` when the records added so far are durable. To be called after `add`."""
@@ -58,6 +66,9 @@ class Writes:
         size = sum(map(size_of_values, records))
         if not records:
             engine_no = 0
+        if self._rider is not None:
+            self._own.insert(0, self._rider)
+            self._rider = None
         if self._own:
             # Truncated comes last: whatever is to survive it is written before.
             records = [*self._own, *records]

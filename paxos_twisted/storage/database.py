@@ -63,7 +63,7 @@ def create(path: Path, about: bytes, last: bytes) -> None:
         connection.close()
 
 
-def begin_with(path: Path, seal: Seal, taken: SnapshotTaken, pieces: Sequence[bytes]) -> None:
+def begin_with(path: Path, seal: Seal, taken: SnapshotTaken, pieces: Sequence[bytes], last_seq: int = 0) -> None:
     """Put a snapshot into a new database file, durably.
 
     Raises:
@@ -76,7 +76,7 @@ def begin_with(path: Path, seal: Seal, taken: SnapshotTaken, pieces: Sequence[by
         for index, piece in enumerate(pieces):
             connection.execute(INSERT_PIECE, (taken.slot, index, piece, seal.piece_crc(taken.slot, index, piece)))
         connection.execute(SET_META, ("snapshot", seal.seal_taken(taken)))
-        connection.execute(SET_META, ("last", seal.seal_last(Last(snapshot=taken.slot))))
+        connection.execute(SET_META, ("last", seal.seal_last(Last(last_seq, snapshot=taken.slot))))
         connection.execute("COMMIT")
     finally:
         connection.close()

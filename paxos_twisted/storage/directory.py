@@ -99,9 +99,12 @@ def begin(directories: Mapping[NodeId, tuple[Path, str]], cluster: str) -> None:
             database.note(file, "standing", Seal(cluster, node, identity, told_by(path)[0]).seal_standing(standing))
 
 
-def enter_epoch(path: Path, cluster: str, node: NodeId, identity: str, standing: Standing, first: FirstState) -> None:
+def enter_epoch(
+    path: Path, cluster: str, node: NodeId, identity: str, standing: Standing, first: FirstState, last_seq: int = 0
+) -> None:
     """Replace the log in a data directory that nobody uses by that of another epoch, which begins with a state. All at
-    once: a crash leaves the one or the other. [docs/engines.md, "How members change"]
+    once: a crash leaves the one or the other. Records are numbered on behind `last_seq`: peers remember how far this
+    node was. [docs/engines.md, "How members change"]
 
     Raises:
         StoreLocked: another process uses it.
@@ -114,7 +117,7 @@ def enter_epoch(path: Path, cluster: str, node: NodeId, identity: str, standing:
         (path / BALLAST).unlink(missing_ok=True)  # its space may be needed now; the store takes it again
         unfinished = path / f"{DATABASE}.new"
         database.create(unfinished, seal_about(seal.about), seal.seal_last(Last()))
-        database.begin_with(unfinished, seal, first.taken, first.pieces)
+        database.begin_with(unfinished, seal, first.taken, first.pieces, last_seq)
         placed = msgspec.structs.replace(standing, place=standing.place or place_of(unfinished))
         database.note(unfinished, "standing", seal.seal_standing(placed))
         database.make_whole(unfinished)

@@ -258,7 +258,7 @@ class SqliteStore:
             old_pieces = database.tidy(self._connection, recovered.last)
             self._measure()
             has_room = self.metrics.free_bytes > DISK_RESERVE_BYTES + 3 * database.WAL_PAGES * database.PAGE_BYTES
-            is_awaited = recovered.standing.epoch > 0 and not recovered.standing.life_no  # an epoch begins
+            is_awaited = recovered.standing.epoch > 0 and not recovered.last.count  # an epoch begins
             if has_room and not is_awaited:
                 database.grow_wal(self._connection, path / WAL)
             self._planner = Planner(seal, recovered, old_pieces)

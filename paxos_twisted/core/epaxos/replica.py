@@ -280,6 +280,9 @@ class EPaxos(Member):
         self.disk = state
         self._check_serving()
 
+    def begin_under(self, leader: NodeId) -> None:
+        """Nobody leads."""
+
     def resign(self, cause: str) -> None:
         """Take no commands for two detector delays: clients go to other replicas."""
         del cause

@@ -4,6 +4,8 @@
          ^                               │                                  │
          └──── silence, another leads ───┴──────────── step down ───────────┘
 
+The first leader of an epoch is named by the seal, and needs neither a campaign nor phase 1.
+
 Two policies say who should try: `sticky` (the default) and the lab's `monarch`, see `paxos_twisted.core.detectors`.
 """
 
@@ -70,6 +72,7 @@ class Leading:
         self._electable_from_ms = 0
         self._patient_until_ms = 0
         self._round_hint: Round = NO_ROUND
+        self._is_named = False  # as the first leader
         self._told = NO_SLOT  # the peers were told that every slot up to here is decided
 
     @property
@@ -87,6 +90,29 @@ class Leading:
             self.sticky.lose(0, self.replica.members)
         elif self.monarch.leader == self.replica.node:
             self._start_phase1()
+
+    def begin_under(self, leader: NodeId) -> None:
+        """The seal has named `leader`. It may be silent as long as any leader; then there is an election."""
+        if self.monarch is not None:
+            return
+        self._is_named = leader == self.replica.node
+        if self._is_named:
+            self._lead_if_named()
+        else:
+            self.sticky.make_way(self.replica.now_ms, self.replica.settings.delay_ms)
+
+    def _lead_if_named(self) -> None:
+        """Lead in the lowest round of all, once a majority listens. Nothing is written: after a restart this node is
+        not told again that it was named, so it uses this round once. [rule 33]"""
+        replica = self.replica
+        if not self._is_named or len(replica.links_up) + 1 < replica.quorum_size:
+            return
+        self._is_named = False
+        if replica.acceptor.rnd == self.sticky.leader_rnd == NO_ROUND and replica.disk is not DiskState.FULL:
+            self.proposer.skip_phase1()
+            replica.acceptor.rnd = self.proposer.crnd
+            self.outbox.out.events.append(Phase1Started(self.proposer.crnd, replica.adu + 1))
+            self._lead()
 
     def on_tick(self) -> None:
         """Lead on, or see whether somebody does."""
@@ -108,6 +134,7 @@ class Leading:
     def on_link(self, node: NodeId, state: LinkState) -> None:
         """The connection to `node` has changed, and the replica knows it."""
         if state is LinkState.UP:
+            self._lead_if_named()
             connected = len(self.replica.links_up) + 1
             if connected == self.replica.quorum_size and self.leader == NO_NODE and self.role == FOLLOWER:
                 # A campaign makes sense only now. For the first leader of a log nobody waits for those who are away.
@@ -275,8 +302,11 @@ class Leading:
         accepts = proposer.handle_promise(promise)
         if promise.first - 1 == proposer.must_reach > replica.adu:
             replica.catch_up.note(promise.sender, proposer.must_reach)
-        if accepts is None:
-            return
+        if accepts is not None:
+            self._lead()
+
+    def _lead(self) -> None:
+        replica, proposer = self.replica, self.proposer
         self.role = LEADER
         self._phase1_failures = 0
         self._progress_ms = 0

@@ -76,6 +76,14 @@ class Proposer:
         self.forget_phase1()
         return Prepare(self.node, self.adu + 1, self.crnd)
 
+    def skip_phase1(self) -> None:
+        """Propose in a round below all that `increase_crnd` gives. If no other node does so, nobody can have voted in a
+        lower one: phase 1 would bind nothing."""
+        assert self.crnd == self.node
+        self.phase1_done = True
+        self.bound_to = self.adu
+        self._next = self.adu + 1
+
     def forget_phase1(self) -> None:
         """Whatever phase 1 gave is void: this node is deposed, or starts again."""
         self.phase1_done = False

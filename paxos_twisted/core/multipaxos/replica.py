@@ -219,6 +219,10 @@ class MultiPaxos(LogMember):
             self.disk = state
             self.leading.on_disk()
 
+    def begin_under(self, leader: NodeId) -> None:
+        """The log is new, and `leader` needs no election."""
+        self.leading.begin_under(leader)
+
     def resign(self, cause: str) -> None:
         """Give up leadership, if held, and do not seek it for two detector delays."""
         self._catch_up_with_accepts()

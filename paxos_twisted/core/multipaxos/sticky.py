@@ -129,9 +129,9 @@ class Sticky:
         """Do not campaign before `until_ms`."""
         self._next_ms = max(self._next_ms, until_ms)
 
-    def make_way(self, now_ms: int) -> None:
+    def make_way(self, now_ms: int, for_ms: int = YIELD_MS) -> None:
         """Another was told that this node would follow it. Only once after a leader was lost: a node that hears no
         answers goes on asking, and must not keep all others from campaigning."""
         if self._yields_until_ms is None or self.leader != NO_NODE:
-            self._yields_until_ms = now_ms + YIELD_MS
+            self._yields_until_ms = now_ms + for_ms
             self.postpone(self._yields_until_ms)

@@ -36,6 +36,16 @@ class Asking:
         """Do not seek to be primary for so long."""
         self._electable_from_ms = self.replica.now_ms + pause_ms
 
+    def begin_under(self, leader: NodeId) -> None:
+        """The seal has named `leader`: it need not wait for its turn, or ask whether anybody serves."""
+        replica = self.replica
+        if not replica.views.needs_majority:
+            return
+        if leader == replica.node:
+            self._want(replica.peers.successors(replica.view))
+        else:
+            self.succession.next_ms = replica.now_ms + replica.settings.delay_ms
+
     def stop(self) -> None:
         """There is another view, or this node serves no longer: what was asked before does not matter."""
         self.succession.end()

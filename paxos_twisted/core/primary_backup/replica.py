@@ -261,6 +261,12 @@ class PrimaryBackup(LogMember):
             self.beat_soon()
         self.settle()
 
+    def begin_under(self, leader: NodeId) -> None:
+        """The log is new: `leader` asks for the first view, and the others let it."""
+        self.views.begin_under(leader)
+        self.asking.begin_under(leader)
+        self.settle()
+
     def resign(self, cause: str) -> None:
         """Hand over to the head of the queue, and do not seek to be primary for two detector delays."""
         self.asking.pause(2 * self.failure_detector.delay_ms)

@@ -88,6 +88,10 @@ class Views(Protocol):
         """The disk changed."""
         ...
 
+    def begin_under(self, leader: NodeId) -> None:
+        """The log is new, and `leader` will ask for a view."""
+        ...
+
     def resign(self, cause: str) -> None:
         """The node is about to stop, or was asked to lead nothing."""
         ...
@@ -274,6 +278,10 @@ class VotedViews:
         """The disk changed."""
         self.paxos.on_disk(state)
 
+    def begin_under(self, leader: NodeId) -> None:
+        """It leads the view log, too."""
+        self.paxos.begin_under(leader)
+
     def resign(self, cause: str) -> None:
         """Lead the view log no longer."""
         self.paxos.resign(cause)
@@ -351,6 +359,9 @@ class AssumedViews:
 
     def on_disk(self, state: DiskState) -> None:
         """Nothing is written here."""
+
+    def begin_under(self, leader: NodeId) -> None:
+        """The first view says who begins."""
 
     def resign(self, cause: str) -> None:
         """There is no leader but the primary."""

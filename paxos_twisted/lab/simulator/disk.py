@@ -150,13 +150,13 @@ class SimDisk:
         """As `paxos_twisted.storage.directory.enter_epoch`. Nobody uses the disk."""
         assert self.image is not None
         seal = Seal(CLUSTER, self.node, self.image.identity)
-        pieces, taken, last = {}, None, Last()
+        pieces, taken, last = {}, None, Last(seal.unseal_last(self.image.last).seq)
         if first is not None:
             slot = first.taken.slot
             pieces = {
                 (slot, index): (data, seal.piece_crc(slot, index, data)) for index, data in enumerate(first.pieces)
             }
-            taken, last = seal.seal_taken(first.taken), Last(snapshot=slot)
+            taken, last = seal.seal_taken(first.taken), Last(last.seq, snapshot=slot)
         self.restore(Image(self.image.identity, {}, seal.seal_last(last), taken, pieces))
         placed = msgspec.structs.replace(standing, place=standing.place or self.place)
         self.image.standing = seal.seal_standing(placed)

@@ -36,7 +36,7 @@ from paxos_twisted.storage.backup import Head, stream
 from paxos_twisted.storage.directory import FirstState, first_state
 from paxos_twisted.storage.errors import StoreError
 from paxos_twisted.storage.recovery import Recovered
-from paxos_twisted.types import NodeId, Slot
+from paxos_twisted.types import NO_NODE, NodeId, Slot
 from paxos_twisted.wire.client import Read
 
 if TYPE_CHECKING:
@@ -183,7 +183,7 @@ class SimNode:
 
     # ---- the process
 
-    def start(self, what: str = "starts") -> bool:
+    def start(self, what: str = "starts", *, goes_on: bool = False) -> bool:
         """Start the process: recover, and join. Returns False when it refuses to start. `what`: for the story."""
         assert not self.is_running
         self.is_powered = True
@@ -240,6 +240,7 @@ class SimNode:
             identity=recovered.identity,
             place=self.disk.place,
             standing=recovered.standing,
+            goes_on=goes_on,
             word=lambda: f"{self._rng.getrandbits(32):08x}",
             time=time,
             clock=lambda: self._local_ms() / 1000,
@@ -524,7 +525,8 @@ class SimNode:
         before, identity = driver.participation.standing, driver.participation.identity
         standing = standing_in(seal.epoch + 1, seal.members, self.node, identity, before, self.disk.place)
         self.driver = None  # nobody asks this process anything more
-        self._later(int(self._rng.random() * 20), self._leave_epoch, driver, standing, first, ended)
+        standing = driver.participation.go_on(standing)
+        self._later(int(self._rng.random() * 20), self._leave_epoch, driver, standing, first, ended, seal.leader)
 
     def _knows(self, format_no: int) -> bool:
         """Whether the program can go on in a format. If not, it ends, and the operator brings the newer one."""
@@ -540,8 +542,10 @@ class SimNode:
         if self.is_running and self.incarnation == incarnation:
             action()
 
-    def _leave_epoch(self, driver: Driver, standing: Standing, first: FirstState, ended: tuple[Ended, ...]) -> None:
-        enter = partial(self._enter_epoch, driver.participation.standing, standing, ended=ended)
+    def _leave_epoch(
+        self, driver: Driver, standing: Standing, first: FirstState, ended: tuple[Ended, ...], leader: NodeId
+    ) -> None:
+        enter = partial(self._enter_epoch, driver.participation.standing, standing, ended=ended, leader=leader)
         if first.format != self.disk.format_no or cross(driver, standing) is None:
             enter(first)
         else:
@@ -549,7 +553,12 @@ class SimNode:
             self._crossing = driver.writes.last_no, then
 
     def _enter_epoch(
-        self, before: Standing, standing: Standing, first: FirstState | None, ended: tuple[Ended, ...] = ()
+        self,
+        before: Standing,
+        standing: Standing,
+        first: FirstState | None,
+        ended: tuple[Ended, ...] = (),
+        leader: NodeId = NO_NODE,
     ) -> None:
         """With a log that begins with `first`, or over a bridge. Unlike a real node it reads its disk again."""
         self.disk.kill()
@@ -557,9 +566,9 @@ class SimNode:
         if first is not None:
             self.disk.enter_epoch(standing, first)
             self._cluster.entered(self.node, standing, first.taken.slot)
-        if self.start("learns that the change is decided") and self.driver is not None:
+        if self.start("learns that the change is decided", goes_on=True) and self.driver is not None:
             self.driver.tail.ended = ended
-            self.hand_over(partial(arrive, self.driver, before, int(self._local_ms())))
+            self.hand_over(partial(arrive, self.driver, before, leader, int(self._local_ms())))
 
     def _look_for_epoch(self) -> None:
         """As `paxos_twisted.node.epochs`: see whether the members have changed without this node."""
@@ -620,9 +629,9 @@ class SimNode:
             self._later(5 + int(self._rng.random() * 100), self._fetched, standing, first_state(state))
             return True
         self.driver = None
-        standing = msgspec.structs.replace(standing, begins=state.applied)
+        standing = msgspec.structs.replace(driver.participation.go_on(standing), begins=state.applied)
         cross_as_learner(driver, draft.taken, draft.runs, standing, (draft.format, state.application.format))
-        enter = partial(self._enter_epoch, before, standing, None)
+        enter = partial(self._enter_epoch, before, standing, None, leader=seal.leader)
         self._crossing = driver.writes.last_no, partial(self._if_alive, self.incarnation, enter)
         return True
 
@@ -636,7 +645,8 @@ class SimNode:
 
     def _fetched(self, standing: Standing, first: FirstState) -> None:
         if self.driver is not None:
-            self._enter_epoch(self.driver.participation.standing, standing, first)
+            participation = self.driver.participation
+            self._enter_epoch(participation.standing, participation.go_on(standing), first)
 
     def stop(self, reason: str) -> None:
         """The driver or the disk says that this process must end now."""
