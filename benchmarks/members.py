@@ -1,11 +1,11 @@
 """How long does a client wait when the members change, and how long at a planned hand-over?
 
-    python -m benchmarks.members [--engine multipaxos] [--accounts 0] [--turns 10]
+    python -m benchmarks.members [--engine multipaxos] [--accounts 0] [--turns 10] [--slow-disk] [--load]
 
 One client deposits without a pause, over encrypted connections. First paxosctl upgrades the format. Then, in each turn,
 it lets five members become three, one, three and five again, and moves the leader in between. The table shows the
 longest time between two answers while the command ran. With `status`, which changes nothing, that is the noise of the
-machine.
+machine. With --slow-disk the writes that lie one behind the other count most, and the noise least.
 """
 
 import shutil
@@ -13,8 +13,9 @@ import tempfile
 import time
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
-from statistics import median
+from statistics import median, quantiles
 
 import click
 from paxos_twisted_client.library.connect import connect
@@ -27,7 +28,9 @@ from paxos_twisted.core.registry import ENGINES
 from paxos_twisted.core.replicated import ReplicatedState
 from paxos_twisted.formats import OLDEST
 from paxos_twisted.lab.local import upkeep
+from paxos_twisted.lab.local.client_runs import ClientRun
 from paxos_twisted.lab.local.cluster import READY_S, LocalCluster
+from paxos_twisted.lab.local.harmed import SLOW, SLOW_MS
 from paxos_twisted.observe.node_api import NodeStatus
 from paxos_twisted.storage.directory import begin, create, first_state
 from paxos_twisted.types import NodeId, Slot
@@ -37,6 +40,8 @@ FIRST, SECOND = (NodeId(1), NodeId(2)), (NodeId(3), NodeId(4))
 
 SETTLE_S = 1.5
 """Before each command the client has so long to make its spare connections."""
+
+LOAD = "--bench", "--requests=100000000", "--clients=8", "--outstanding=32", "--no-progress"
 
 
 def fill(cluster: LocalCluster, accounts: int) -> None:
@@ -104,18 +109,34 @@ def measure(cluster: LocalCluster, turns: int) -> dict[str, list[float]]:
 @click.option("--engine", type=click.Choice(sorted(ENGINES)), default="multipaxos", show_default=True)
 @click.option("--accounts", default=0, show_default=True, type=click.IntRange(0), help="The size of the state.")
 @click.option("--turns", default=10, show_default=True, type=COUNT, help="Measurements of each kind.")
-def main(engine: str, accounts: int, turns: int) -> None:
+@click.option("--slow-disk", is_flag=True, help=f"Each write takes {SLOW_MS} ms longer.")
+@click.option("--load", is_flag=True, help="Other clients write as fast as they can.")
+def main(engine: str, accounts: int, turns: int, slow_disk: bool, load: bool) -> None:
     """Measure how long a client waits for a change of members, and for a hand-over."""
-    table = Table("during", "median ms", "least", "most", title=f"The longest wait, {engine}, {accounts:,} accounts")
+    table = Table(
+        "during",
+        "median ms",
+        "middle half",
+        "least",
+        "most",
+        title=f"The longest wait, {engine}, {accounts:,} accounts",
+    )
     with (
         tempfile.TemporaryDirectory(dir=Path.cwd(), prefix=".bench-") as place,
         LocalCluster.create(Path(place) / "cluster", f=2, engine=engine) as cluster,
+        ExitStack() as others,
     ):
         fill(cluster, accounts)
+        if slow_disk:
+            cluster.harms.update(dict.fromkeys(cluster.config.members, SLOW))
         cluster.start()
         cluster.wait_ready()
+        if load:
+            others.enter_context(ClientRun("bankclient", LOAD, cluster.config_path, Path(place) / "load"))
         for name, waits in measure(cluster, turns).items():
-            table.add_row(name, *(f"{of(waits):.0f}" for of in (median, min, max)))
+            low, _, high = quantiles(waits, method="inclusive") if len(waits) > 1 else waits * 3
+            spread = f"{low:.0f} to {high:.0f}", f"{min(waits):.0f}", f"{max(waits):.0f}"
+            table.add_row(name, f"{median(waits):.0f}", *spread)
     Console().print(table)
 
 

@@ -218,7 +218,8 @@ class Epochs(Service):
         members = [seat.node for seat in epoch.seats]
         names = ", ".join(map(str, members))
         log.info("epoch {epoch} begins, with the members {members}", epoch=epoch.number, members=names)
-        staying = members if node in members else []
+        is_led = epoch.leader != NO_NODE and not participation.standing.founders  # other learners would only delay it
+        staying = members if node in members and not is_led else []
         parts.links.stop(keep_to=staying, keep_from=staying)
         parts.hasher.stop()
         parts.clients.tell_members(epoch.seats)

@@ -487,7 +487,8 @@ class Driver:
             return NO_NODE
         participation = self.participation
         staying = [seat.node for seat in seats if (seat.node, seat.identity) in participation.standing.founders]
-        return self.node if self.node in staying else max(filter(participation.speaks_with, staying), default=NO_NODE)
+        there = [node for node in self._other_peers if node in staying and participation.speaks_with(node)]
+        return self.node if self.node in staying else max(there, default=NO_NODE)
 
     def change_users(self, change: UserChange, on_done: Callable[[Outcome], object]) -> None:
         """Propose it. `on_done` is told what has become of it when it is applied here; never, if it gets lost."""

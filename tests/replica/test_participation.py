@@ -43,7 +43,7 @@ class Directory:
 class Node:
     """One process."""
 
-    def __init__(self, town: "Town", node: NodeId) -> None:
+    def __init__(self, town: "Town", node: NodeId, goes_on: bool) -> None:
         self.town, self.node = town, node
         self.directory = town.directories[node]
         self.events: list[Event] = []
@@ -64,6 +64,7 @@ class Node:
             on_event=self.events.append,
             stop=self.stop,
             word=lambda: f"word {next(town.words)}",
+            goes_on=goes_on,
         )
 
     def stop(self, reason: str) -> None:
@@ -112,9 +113,10 @@ class Town:
         self.now_ms = 0
         self.start(*running)
 
-    def start(self, *nodes: NodeId) -> None:
+    def start(self, *nodes: NodeId, goes_on: bool = False, is_disk_stuck: bool = False) -> None:
         for node in nodes:
-            self.nodes[node] = Node(self, node)
+            self.nodes[node] = Node(self, node, goes_on)
+            self.nodes[node].is_disk_stuck = is_disk_stuck
             for other in self.nodes:
                 if other != node:
                     self.nodes[node].part.on_link(other, LinkState.UP)
@@ -127,6 +129,17 @@ class Town:
             for other in self.nodes.values():
                 other.part.on_link(node, LinkState.LOST)
         self.settle()
+
+    def cross(self, *nodes: NodeId, is_disk_stuck: bool = False) -> None:
+        """These have applied a seal that names all, and go on in the next epoch."""
+        seats = tuple(Seat(node, "", "", directory.identity) for node, directory in self.directories.items())
+        for node in nodes:
+            part = self.nodes[node].part
+            standing = standing_in(part.standing.epoch + 1, seats, node, part.identity, part.standing, part.place)
+            self.directories[node].standing = msgspec.structs.replace(part.go_on(standing), place=part.place)
+        for node in nodes:
+            del self.nodes[node]
+        self.start(*nodes, goes_on=True, is_disk_stuck=is_disk_stuck)
 
     def settle(self) -> None:
         for _ in range(100):
@@ -368,6 +381,47 @@ def test_a_copy_is_not_let_in_by_one_who_was_away() -> None:
     town.start(ONE)
     assert town.nodes[THREE].part.part is Part.FORGOTTEN
     assert town.members() == [ONE, TWO]
+
+
+def test_members_that_stay_speak_in_the_next_epoch_without_a_write() -> None:
+    town = Town(*MEMBERS)
+    town.cross(*MEMBERS, is_disk_stuck=True)
+    assert [town.friends(node) for node in MEMBERS] == [[TWO, THREE], [ONE, THREE], [ONE, TWO]]
+    assert [node.writes.last_no for node in town.nodes.values()] == [0, 0, 0]
+
+
+def test_a_start_in_the_next_epoch_is_noted_down_first() -> None:
+    town = Town(*MEMBERS)
+    town.cross(*MEMBERS, is_disk_stuck=True)
+    town.stop(THREE)
+    town.start(THREE)
+    assert town.friends(THREE) == []
+
+
+def test_a_copy_from_before_the_seal_does_not_get_into_the_epoch_a_second_time() -> None:
+    town = Town(*MEMBERS)
+    before = town.directories[THREE].standing
+    town.cross(*MEMBERS)
+    town.nodes[ONE].write(1)  # the note goes with its first vote
+    town.settle()
+    town.stop(*MEMBERS)
+    town.directories[THREE].standing = before
+    town.start(THREE)
+    town.cross(THREE)
+    town.start(ONE)
+    assert town.nodes[THREE].part.part is Part.FORGOTTEN
+
+
+def test_a_node_that_was_shut_out_begins_anew_in_the_next_epoch() -> None:
+    town = Town(*MEMBERS)
+    before = town.directories[THREE].standing
+    for _ in range(2):
+        town.stop(THREE)
+        town.directories[THREE].standing = before
+        town.start(THREE)
+    assert town.members() == [ONE, TWO]
+    town.cross(*MEMBERS)
+    assert town.friends(THREE) == [ONE, TWO]
 
 
 def test_a_copy_says_that_it_is_one_in_the_next_epoch_too() -> None:

@@ -5,12 +5,15 @@ import runpy
 import sys
 import time
 from collections.abc import Callable, Mapping
-from typing import Final
+from typing import Any, Final
 
 from paxos_twisted.lab.faults import CLOCK, FULL
 from paxos_twisted.lab.next_version import pretend
 
 AHEAD_S: Final = 3600
+
+SLOW: Final = "slow"
+SLOW_MS: Final = 25
 
 
 def _clock() -> None:
@@ -27,7 +30,20 @@ def _full() -> None:
     directory.free_bytes_at = lambda path: 0
 
 
-HARMS: Final[Mapping[str, Callable[[], None]]] = {CLOCK: _clock, FULL: _full}
+def _slow() -> None:
+    """Each write to the log takes SLOW_MS longer."""
+    from paxos_twisted.storage.sqlite_store import SqliteStore  # noqa: PLC0415
+
+    write = SqliteStore._write
+
+    def slowly(self: SqliteStore, transaction: Any) -> None:
+        time.sleep(SLOW_MS / 1000)
+        write(self, transaction)
+
+    SqliteStore._write = slowly  # type: ignore[method-assign]
+
+
+HARMS: Final[Mapping[str, Callable[[], None]]] = {CLOCK: _clock, FULL: _full, SLOW: _slow}
 
 
 def main() -> None:

@@ -150,7 +150,7 @@ class SimDisk:
         """As `paxos_twisted.storage.directory.enter_epoch`. Nobody uses the disk."""
         assert self.image is not None
         seal = Seal(CLUSTER, self.node, self.image.identity)
-        pieces, taken, last = {}, None, Last(seal.unseal_last(self.image.last).seq)
+        pieces, taken, last = {}, None, Last(seal.unseal_last(self.image.last or b"").seq)
         if first is not None:
             slot = first.taken.slot
             pieces = {

@@ -8,6 +8,7 @@ import msgspec
 from paxos_twisted.core.application import Application
 from paxos_twisted.core.command import Seal, Seat
 from paxos_twisted.core.epaxos import interference
+from paxos_twisted.core.multipaxos.leading import Leading
 from paxos_twisted.core.replicated import ReplicatedState
 from paxos_twisted.core.standing import Standing, standing_in
 from paxos_twisted.lab.simulator import cluster as whole
@@ -292,6 +293,39 @@ def _epoch_not_durable(put: Any) -> None:
 
     put(SimDisk, "enter_epoch", entering)
     put(SimDisk, "cut_power", cutting)
+
+
+@mutant(
+    "all-skip-phase1",
+    "Only the node that the seal names may lead without phase 1.",
+    60,
+    scenario="members-change-multipaxos",
+    harm="Two nodes lead without asking what was voted before. One overwrites what the other has decided.",
+)
+def _all_skip_phase1(put: Any) -> None:
+    """The first leader after a change of members need not ask what was voted before. Here no node does."""
+    begin_under = Leading.begin_under
+    put(Leading, "begin_under", lambda self, leader: begin_under(self, self.replica.node))
+
+
+@mutant(
+    "first-round-again",
+    "The first leader of an epoch needs phase 1 after a restart.",
+    60,
+    scenario="first-leader-falls",
+    harm="The leader has forgotten what it proposed, and uses the same round again.",
+)
+def _first_round_again(put: Any) -> None:
+    """The first leader after a change of members need not ask what was voted before. Here it never does."""
+    start = SimNode.start
+
+    def mutated(self: SimNode, what: str = "starts", *, goes_on: bool = False) -> bool:
+        has_started = start(self, what, goes_on=goes_on)
+        if self.engine is not None and self.epoch and not goes_on:
+            self.engine.begin_under(self._cluster.seals[self.epoch - 1].leader)
+        return has_started
+
+    put(SimNode, "start", mutated)
 
 
 @mutant("sessions-end-with-epoch", "Sessions go on in the next epoch.", scenario="members-change-multipaxos")

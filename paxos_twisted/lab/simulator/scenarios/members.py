@@ -8,6 +8,7 @@ from paxos_twisted.lab.simulator.applications import NEXT
 from paxos_twisted.lab.simulator.cluster import Cluster
 from paxos_twisted.lab.simulator.nemesis import Mix, Nemesis
 from paxos_twisted.lab.simulator.scenario import LOAD, PIPELINED, Stage, scenario
+from paxos_twisted.lab.simulator.subjects.multipaxos import evidence
 from paxos_twisted.replica.driver import Driver
 
 
@@ -154,6 +155,22 @@ def shrink_and_grow(stage: Stage) -> None:
         stage.progress(cluster, 30)
         for node in cluster.ids:
             cluster.restart(node)
+    cluster.finish()
+
+
+@scenario(33, "first-leader-falls", "AGR, ONE")
+def first_leader_falls(stage: Stage) -> None:
+    """The leader that a seal names loses power when it has proposed something, and before its disk knows."""
+    cluster = stage.make(3)
+    cluster.add_clients(3, PIPELINED)
+    stage.progress(cluster, 10)
+    cluster.set_members(cluster.ids)
+    cluster.run_until(
+        lambda: bool(cluster.seals and evidence(cluster).proposed), cluster.liveness_ms(), "the next epoch has a leader"
+    )
+    cluster.cut_power(cluster.seals[0].leader)
+    cluster.restart(cluster.seals[0].leader)
+    stage.progress(cluster, 10)
     cluster.finish()
 
 
