@@ -446,10 +446,10 @@ def _old_version_goes_on(put: Any) -> None:
     cluster has switched to it."""
     start = SimNode.start
 
-    def starting(self: SimNode, *given: Any) -> bool:
+    def starting(self: SimNode, *given: Any, **named: Any) -> bool:
         if self.disk.image is not None:
             self.disk.image.format = min(self.disk.format_no, self.version)
-        return start(self, *given)
+        return start(self, *given, **named)
 
     put(SimNode, "_knows", lambda self, format_no: True)
     put(SimNode, "start", starting)
