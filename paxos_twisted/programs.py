@@ -12,15 +12,23 @@ if _ON_INTERRUPT is _signal.default_int_handler:  # not when a shell has told a 
     _signal.signal(_signal.SIGINT, _signal.SIG_DFL)
 _signal.pthread_sigmask(_signal.SIG_UNBLOCK, [_signal.SIGINT])
 
+import gc  # noqa: E402
 from functools import partial  # noqa: E402
 from importlib import import_module  # noqa: E402
 
+from paxos_twisted.process import GC_THRESHOLD  # noqa: E402
 from paxos_twisted.streams import EXIT_INTERRUPTED  # noqa: E402
 
 
 def start(module: str) -> None:
     """Import a program and run its `main`."""
+    # Modules stay for ever. To look for garbage among them, while they are loaded and again at the end, would take a
+    # quarter of the time of a short command.
+    gc.disable()
     main = import_module(module).main
+    gc.freeze()
+    gc.set_threshold(GC_THRESHOLD)
+    gc.enable()
     _signal.signal(_signal.SIGINT, _ON_INTERRUPT)
     try:
         main()
