@@ -1,14 +1,20 @@
 """What holds for every test: those that start processes leave none behind."""
 
 import contextlib
+import gc
 import os
 import signal
+import time
 import uuid
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from hypothesis import settings
+
+from paxos_twisted.process import GC_THRESHOLD
+
+gc.set_threshold(GC_THRESHOLD)  # as in our programs
 
 settings.register_profile("ci", derandomize=True, deadline=None, print_blob=True)
 settings.register_profile("local", deadline=None)
@@ -19,6 +25,9 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 
 MARK = "PAXOS_TEST_RUN"
 """Environment variable that every process started by this one inherits, also when it detaches itself later."""
+
+ENDING_S = 30.0
+"""The helpers of a browser, and the nodes of a program that was killed, end a moment after it."""
 
 os.environ[MARK] = uuid.uuid4().hex
 
@@ -31,6 +40,11 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if item.get_closest_marker("integration"):
             item.add_marker(pytest.mark.xdist_group(item.nodeid.partition("::")[0]))
+
+
+def pytest_collection_finish() -> None:
+    """Thousands of tests and all their modules stay to the end: nobody need look for garbage among them."""
+    gc.freeze()
 
 
 def descendants() -> dict[int, str]:
@@ -52,7 +66,11 @@ def _no_process_is_left() -> Iterator[None]:
     """Fail the last test of a module after which a process started by it still runs, and end that process."""
     before = descendants()
     yield
-    left = {pid: command for pid, command in descendants().items() if pid not in before}
+    deadline = time.monotonic() + ENDING_S
+    while left := {pid: command for pid, command in descendants().items() if pid not in before}:
+        if time.monotonic() > deadline:
+            break
+        time.sleep(0.05)
     for pid in left:
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)

@@ -40,7 +40,8 @@ BLOCK: Final = re.compile(
     r"^```(?P<kind>\w+)\n(?P<text>.*?)^```$",
     re.MULTILINE | re.DOTALL,
 )
-LIMIT_S: Final = 300
+LIMIT_S: Final = 1200
+"""For a page that hangs. The longest one takes a minute, and five on a busy machine."""
 
 UNTIL_CTRL_C: Final = {
     r"paxosnode|paxosctl archive \w": "",

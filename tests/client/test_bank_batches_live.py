@@ -2,15 +2,14 @@
 
 import json
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from calm import STEADY, at_rest, program
 
 from paxos_twisted.check.command import check_files
 from paxos_twisted.check.verdict import Outcome
-from paxos_twisted.lab.local.client_runs import PROGRAM
 from paxos_twisted.lab.local.cluster import LocalCluster
 from paxos_twisted.limits import SERIES_MAX
 
@@ -19,14 +18,14 @@ pytestmark = pytest.mark.integration
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    with LocalCluster.create(tmp_path_factory.mktemp("cluster"), f=1, name="batches") as made:
+    with LocalCluster.create(tmp_path_factory.mktemp("cluster"), f=1, name="batches", more=STEADY) as made:
         made.start()
         made.wait_ready()
         yield made
 
 
 def bench(cluster: LocalCluster, *words: str) -> dict[str, object]:
-    command = [sys.executable, "-c", PROGRAM, "--config", str(cluster.config_path), "--bench", "--no-progress"]
+    command = [*program("bankclient"), "--config", str(cluster.config_path), "--bench", "--no-progress"]
     done = subprocess.run(
         [*command, "--output", "json", *words], stdin=subprocess.DEVNULL, capture_output=True, check=True
     )
@@ -49,9 +48,9 @@ def test_what_clients_saw_of_batches_over_a_failover_is_linearizable(cluster: Lo
 
 
 def test_the_longest_batches_take_a_slot_for_each_transaction(cluster: LocalCluster) -> None:
-    before = cluster.statuses()[cluster.leader()].applied  # type: ignore[union-attr]
+    before = at_rest(cluster)[cluster.leader()].applied
     report = bench(cluster, "--batch", str(SERIES_MAX), "-n", "5", "--outstanding", "2")
     assert report["plan"]["batch"] == SERIES_MAX  # type: ignore[index]
     assert report["together"]["answered"] == 5  # type: ignore[index]
-    after = cluster.statuses()[cluster.leader()].applied  # type: ignore[union-attr]
+    after = at_rest(cluster)[cluster.leader()].applied
     assert after - before == 5 * SERIES_MAX

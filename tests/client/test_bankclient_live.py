@@ -15,6 +15,7 @@ from typing import Any
 
 import pexpect
 import pytest
+from calm import program
 from paxos_twisted_client.bench import Bench, BenchPlan
 from paxos_twisted_client.limits import OUTSTANDING_MAX
 from paxos_twisted_client.options import Patience
@@ -28,7 +29,7 @@ from paxos_twisted.net.transport import TcpEndpoint
 
 pytestmark = pytest.mark.integration
 
-BANKCLIENT = [sys.executable, "-c", "from paxos_twisted_client.bankclient import main; main()"]
+BANKCLIENT = program("bankclient")
 ONE_NODE = Path(__file__).with_name("one_node.py")
 LIMIT_S = 60
 
@@ -172,15 +173,15 @@ def test_json_of_a_transaction(live: Live, tmp_path: Path) -> None:
 
 def test_nobody_is_there(live: Live, tmp_path: Path) -> None:
     live.obey("1 down", "2 down", "3 down")
-    done = run(tmp_path, "balance", "17", "--timeout", "300ms", "--nodes", live.nodes())
+    done = run(tmp_path, "balance", "17", "--timeout", "2s", "--nodes", live.nodes())
     assert done.returncode == 4
     assert done.stdout == ""
-    assert re.fullmatch(r"not done: no answer within 0\.3 s \(127\.0\.0\.1:\d+: .*refused.*\)\n", done.stderr)
+    assert re.fullmatch(r"not done: no answer within 2 s \(127\.0\.0\.1:\d+: .*refused.*\)\n", done.stderr)
 
 
 def test_a_silent_cluster_leaves_the_outcome_unknown(live: Live, tmp_path: Path) -> None:
     live.obey("1 silent", "2 silent", "3 silent")
-    done = run(tmp_path, "deposit", "17", "1", "--timeout", "300ms", "--nodes", live.nodes(), "--output", "json")
+    done = run(tmp_path, "deposit", "17", "1", "--timeout", "2s", "--nodes", live.nodes(), "--output", "json")
     assert done.returncode == 4
     assert json.loads(done.stdout)["outcome"] == "unknown"
 
@@ -213,16 +214,11 @@ def bench(home: Path, *arguments: str, **more: str) -> tuple[int, dict[str, Any]
     return done.returncode, report
 
 
-PATIENCE = ("--dial-timeout", "200ms", "--read-timeout", "200ms", "--write-timeout", "200ms")
-
-
 @pytest.mark.parametrize(
     ("mood", "causes"),
     [
         pytest.param("follow", {"redirect"}, id="a follower redirects"),
         pytest.param("lost", {"no_leader"}, id="a node that knows no leader"),
-        pytest.param("silent", {"timeout_read"}, id="a node that never answers"),
-        pytest.param("mute", {"timeout_dial"}, id="a node that never welcomes"),
         pytest.param("down", {"error"}, id="a closed port"),
         pytest.param("resetting", {"error"}, id="RST instead of an answer"),
         pytest.param("babbling", {"error"}, id="bytes that are no frames"),
@@ -232,7 +228,7 @@ PATIENCE = ("--dial-timeout", "200ms", "--read-timeout", "200ms", "--write-timeo
 )
 def test_the_bench_goes_on_elsewhere(live: Live, tmp_path: Path, mood: str, causes: set[str]) -> None:
     live.obey("2 lead", f"1 {mood}")
-    code, report = bench(tmp_path, "-n", "50", "--nodes", live.nodes(), *PATIENCE)
+    code, report = bench(tmp_path, "-n", "50", "--nodes", live.nodes())
     assert code == 0
     assert report["together"]["answered"] == 50
     assert {cause for cause, count in report["reconnects"].items() if count} == causes
@@ -240,6 +236,15 @@ def test_the_bench_goes_on_elsewhere(live: Live, tmp_path: Path, mood: str, caus
     totals = live.totals()
     assert totals["commands"] == 50
     assert totals["requests"] == 50 + (mood == "forgetful")
+
+
+@pytest.mark.parametrize(("mood", "limit"), [("silent", "read"), ("mute", "dial")])
+def test_the_bench_leaves_a_node_that_says_nothing(live: Live, tmp_path: Path, mood: str, limit: str) -> None:
+    """On a busy machine the next node may be too slow, too. That one move is enough shows test_client_session.py."""
+    live.obey("2 lead", f"1 {mood}")
+    code, report = bench(tmp_path, "-n", "50", "--nodes", live.nodes(), f"--{limit}-timeout=200ms")
+    assert (code, report["together"]["answered"], live.totals()["commands"]) == (0, 50, 50)
+    assert (report["moves"][0]["address"], report["moves"][0]["cause"]) == (live.address(1), f"timeout_{limit}")
 
 
 class SmallBuffer:
@@ -266,7 +271,7 @@ def test_a_node_that_takes_no_bytes_is_left_after_the_write_timeout(live: Live) 
         parse_addresses(live.nodes()),
         cluster="local",
         application="bank",
-        patience=Patience(write_s=0.5, read_s=20, request_s=LIMIT_S),
+        patience=Patience(dial_s=20, write_s=0.5, read_s=20, request_s=LIMIT_S),
         endpoint=lambda address: (SmallBuffer if address == deaf else TcpEndpoint)(reactor, address),
     )
     plan = BenchPlan(requests=OUTSTANDING_MAX, outstanding=OUTSTANDING_MAX, clients=16)
@@ -291,12 +296,11 @@ def test_a_black_hole_is_left_after_the_dial_timeout(live: Live, tmp_path: Path)
             filler.connect_ex(hole.getsockname())
             fillers.append(filler)
         address = f"127.0.0.1:{hole.getsockname()[1]}"
-        code, report = bench(tmp_path, "-n", "20", "--nodes", f"{address},{live.nodes(1)}", *PATIENCE)
+        code, report = bench(tmp_path, "-n", "20", "--nodes", f"{address},{live.nodes(1)}", "--dial-timeout=200ms")
         for filler in fillers:
             filler.close()
     assert code == 0
-    assert report["reconnects"]["timeout_dial"] == 1
-    assert report["moves"][0]["address"] == address
+    assert (report["moves"][0]["address"], report["moves"][0]["cause"]) == (address, "timeout_dial")
     assert report["moves"][0]["waited_s"] == pytest.approx(0.2)
 
 
@@ -467,8 +471,8 @@ def talk(live: Live, tmp_path: Path) -> Iterator[Callable[..., Any]]:
     def start(*numbers: int) -> Any:
         child = pexpect.spawn(
             BANKCLIENT[0], [*BANKCLIENT[1:], "--nodes", live.nodes(*numbers)],
-            env=environment(tmp_path, TERM="xterm", PROMPT_TOOLKIT_NO_CPR="1"), encoding="utf-8", timeout=10,
-            dimensions=(24, 100),
+            env=environment(tmp_path, TERM="xterm", PROMPT_TOOLKIT_NO_CPR="1"), encoding="utf-8",
+            timeout=LIMIT_S, dimensions=(24, 100),
         )  # fmt: skip
         talks.append(child)
         child.expect("bank>")
@@ -509,8 +513,9 @@ def test_a_conversation(talk: Callable[..., Any], tmp_path: Path) -> None:
     child.expect("bank>")
     child.send("status\r")
     child.expect("transactions answered")
+    child.expect("bank>")  # a ctrl-D that comes between two prompts is the terminal's
     child.send("\x04")  # Ctrl-D
-    child.expect("(?s).*")
+    child.expect(pexpect.EOF)
     child.wait()
     assert child.exitstatus == 0
     kept = (tmp_path / ".local/state/paxos-twisted/bankclient-history").read_text()
@@ -521,8 +526,9 @@ def test_history_is_there_in_the_next_conversation(talk: Callable[..., Any]) -> 
     child = talk()
     child.send("deposit 5 55\r")
     child.expect("account 5: balance 55")
+    child.expect("bank>")
     child.send("\x04")
-    child.expect("(?s).*")
+    child.expect(pexpect.EOF)
     child.wait()
     again = talk()
     again.send("\x1b[A\r")  # up

@@ -4,17 +4,17 @@ import os
 import re
 import shlex
 import subprocess
-import sys
 from collections.abc import Iterator
 
 import pytest
+from calm import program
 from paxos_twisted_client import connect
 
 from paxos_twisted.lab.local.cluster import LocalCluster
 
 pytestmark = pytest.mark.integration
 
-CHATCLIENT = shlex.join([sys.executable, "-c", "from paxos_twisted_client.chatclient import main; main()"])
+CHATCLIENT = shlex.join(program("chatclient"))
 
 
 @pytest.fixture(scope="module")

@@ -2,7 +2,6 @@
 
 import socket
 import subprocess
-import sys
 import time
 import urllib.error
 import urllib.request
@@ -10,8 +9,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from calm import STEADY, program
 
-from paxos_twisted.lab.local.client_runs import PROGRAM
 from paxos_twisted.lab.local.cluster import LocalCluster
 from paxos_twisted.lab.local.ports import free_ports
 
@@ -20,7 +19,7 @@ pytestmark = pytest.mark.integration
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    with LocalCluster.create(tmp_path_factory.mktemp("cluster"), f=1, name="exposed") as made:
+    with LocalCluster.create(tmp_path_factory.mktemp("cluster"), f=1, name="exposed", more=STEADY) as made:
         made.start()
         made.wait_ready()
         yield made
@@ -32,7 +31,7 @@ def samples(text: str) -> dict[str, float]:
 
 
 def bench(cluster: LocalCluster, *words: str) -> "subprocess.Popen[bytes]":
-    command = [sys.executable, "-c", PROGRAM, "--config", str(cluster.config_path), "--bench", "--no-progress", *words]
+    command = [*program("bankclient"), "--config", str(cluster.config_path), "--bench", "--no-progress", *words]
     return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
 
 
@@ -64,21 +63,21 @@ def test_a_running_bench_answers_scrapes(cluster: LocalCluster) -> None:
     with bench(cluster, "--rate", "100", "-n", "100000", "--metrics-port", str(port)) as running:
         try:
             found: dict[str, float] = {}
-            deadline = time.monotonic() + 20
+            deadline = time.monotonic() + 60
             while found.get('bankclient_request_duration_seconds_count{app="bank"}', 0) < 10:
                 assert time.monotonic() < deadline
                 try:
-                    with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=5) as answer:
+                    with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=60) as answer:
                         found = samples(answer.read().decode())
                 except urllib.error.URLError:
                     time.sleep(0.1)
             assert found["bankclient_clients"] == 1
             if socket.has_dualstack_ipv6():
-                urllib.request.urlopen(f"http://[::1]:{port}/metrics", timeout=5).close()
+                urllib.request.urlopen(f"http://[::1]:{port}/metrics", timeout=60).close()
             with bench(cluster, "-n", "1", "--metrics-port", str(port)) as second:
-                _, error = second.communicate(timeout=20)
+                _, error = second.communicate(timeout=60)
                 assert second.returncode == 2
                 assert error.decode().startswith(f"--metrics-port {port}: ")
         finally:
             running.terminate()
-            assert running.wait(20) == 130
+            assert running.wait(60) == 130

@@ -1,10 +1,11 @@
 """Programs whose standard streams are closed, full or broken, or have another alphabet: one line, and no traceback."""
 
 import os
+import shlex
 import subprocess
-import sys
 from pathlib import Path
 
+import calm
 import pytest
 
 pytestmark = pytest.mark.integration
@@ -16,10 +17,7 @@ FULL = "the output could not be written: No space left on device\n"
 
 def shell(home: Path, line: str, **more: str) -> tuple[int, str, str]:
     """Exit code, stdout and stderr of a line of bash, in which the client programs have their names."""
-    names = "".join(
-        f'{name}() {{ {sys.executable} -c "from paxos_twisted_client.{name} import main; main()" "$@"; }}\n'
-        for name in PROGRAMS
-    )
+    names = "".join(f'{name}() {{ {shlex.join(calm.program(name))} "$@"; }}\n' for name in PROGRAMS)
     kept = {name: value for name, value in os.environ.items() if not name.startswith(("PAXOS_", "XDG_", "PYTHONIO"))}
     done = subprocess.run(
         ["bash", "-o", "pipefail", "-c", names + line],

@@ -14,6 +14,7 @@ from typing import Any
 
 import pexpect
 import pytest
+from calm import STEADY, at_rest, program
 from paxos_twisted_client import Refused, connect
 
 from paxos_twisted.apps.kv.limits import KV_VALUE_BYTES_MAX
@@ -23,18 +24,16 @@ from paxos_twisted.lab.local.cluster import LocalCluster
 
 pytestmark = pytest.mark.integration
 
-KVCLIENT = [sys.executable, "-c", "from paxos_twisted_client.kvclient import main; main()"]
+KVCLIENT = program("kvclient")
 LIMIT_S = 120
-CALM = ("--read-timeout", "30s", "--timeout", "60s", "--output", "json")
-"""A busy machine is no reason to repeat a request."""
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    with LocalCluster.create(tmp_path_factory.mktemp("kv") / "cluster", application="kv") as made:
+    with LocalCluster.create(tmp_path_factory.mktemp("kv") / "cluster", application="kv", more=STEADY) as made:
         made.start()
         made.wait_ready()
-        made.leader()
+        at_rest(made)
         yield made
 
 
@@ -152,7 +151,9 @@ def _pid(cluster: LocalCluster, node: Any) -> int:
 
 @pytest.fixture(scope="module")
 def leaderless(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    with LocalCluster.create(tmp_path_factory.mktemp("epaxos") / "cluster", engine="epaxos", application="kv") as made:
+    folder = tmp_path_factory.mktemp("epaxos") / "cluster"
+    more = STEADY + "epaxos: {recover: 60s}\n"  # nobody ends the instances of a replica that is only slow
+    with LocalCluster.create(folder, engine="epaxos", application="kv", more=more) as made:
         made.start()
         made.wait_ready()
         yield made
@@ -161,13 +162,14 @@ def leaderless(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluste
 def _own_commits(cluster: LocalCluster) -> list[int]:
     """How many instances each node has brought to an end for its own clients."""
     pattern = r'^paxos_epaxos_commits_total\{[^}]*path="(?:fast|slow)"[^}]*\} (\d+)'
+    at_rest(cluster)
     texts = [cluster.apis[node].metrics() for node in cluster.members]
     return [sum(map(int, re.findall(pattern, text, re.MULTILINE))) for text in texts]
 
 
 def test_without_a_leader_all_requests_go_to_the_first_node(leaderless: LocalCluster) -> None:
     before = _own_commits(leaderless)
-    done = kv(leaderless, "--bench", "-n", 60, "--clients", 2, "--target", "first", *CALM)
+    done = kv(leaderless, "--bench", "-n", 60, "--clients", 2, "--target", "first", "--output", "json")
     assert done.returncode == 0, done.stderr
     first, *others = [now - then for now, then in zip(_own_commits(leaderless), before, strict=True)]
     assert first > 0
@@ -177,7 +179,7 @@ def test_without_a_leader_all_requests_go_to_the_first_node(leaderless: LocalClu
 
 def test_without_a_leader_one_client_serves_itself_at_all_nodes_in_turns(leaderless: LocalCluster) -> None:
     before = _own_commits(leaderless)
-    done = kv(leaderless, "--bench", "-n", 90, "--clients", 1, "--target", "round-robin", *CALM)
+    done = kv(leaderless, "--bench", "-n", 90, "--clients", 1, "--target", "round-robin", "--output", "json")
     assert done.returncode == 0, done.stderr
     assert [now - then for now, then in zip(_own_commits(leaderless), before, strict=True)] == [30, 30, 30]
     assert sum(json.loads(done.stdout)["reconnects"].values()) == 0
@@ -255,7 +257,7 @@ def test_one_program_does_a_job_and_the_next_goes_on_when_it_and_the_leader_die(
     code = """if True:
         import sys, time
         from paxos_twisted_client import connect
-        with connect(sys.argv[1], silence_s=2, timeout_s=60) as kv:
+        with connect(sys.argv[1], silence_s=5, timeout_s=60) as kv:
             kv.put("workers/1", "here", temporary=True)
             with kv.lock("job", name="first") as lock:
                 print(lock.number, flush=True)

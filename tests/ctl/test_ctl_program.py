@@ -3,12 +3,12 @@
 import os
 import signal
 import subprocess
-import sys
 import time
 from pathlib import Path
 
 import click
 import pytest
+from calm import program
 from click.testing import CliRunner, Result
 from rich.console import Console
 from statuses import DEAD, Statuses, cluster, status
@@ -95,12 +95,10 @@ def test_status_succeeds_when_all_nodes_answer_and_clients_are_served(
 
 @pytest.mark.integration
 def test_in_a_file_each_look_is_a_table_of_its_own(config: Path, tmp_path: Path) -> None:
-    words = ["-c", "from paxos_twisted.ctl.main import main; main()", "status", "--watch", "--interval", "10ms"]
+    words = [*program("paxosctl"), "status", "--watch", "--interval", "10ms"]
     seen = tmp_path / "seen"
     with seen.open("wb") as file:
-        process = subprocess.Popen(
-            [sys.executable, *words], stdout=file, env=os.environ | {"PAXOS_CONFIG": str(config)}
-        )
+        process = subprocess.Popen(words, stdout=file, env=os.environ | {"PAXOS_CONFIG": str(config)})
     try:
         deadline = time.monotonic() + 60
         while seen.read_text().count("no majority") < 3:

@@ -2,9 +2,10 @@
 
 import os
 import subprocess
-import sys
 from pathlib import Path
 from typing import Any
+
+import calm
 
 from golden.shapes import shape_of_output
 from paxos_twisted.lab.local.cluster import LocalCluster
@@ -38,7 +39,7 @@ CALLS = [
 def observed(folder: Path) -> dict[str, Any]:
     """Each call, made in turn at one cluster in `folder`: its exit code, and the shape of what it printed."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PAXOS_") or "TEST" in name}
-    with LocalCluster.create(folder, f=1) as cluster:
+    with LocalCluster.create(folder, f=1, more=calm.STEADY) as cluster:
         environment |= {"PAXOS_CONFIG": str(cluster.config_path), "PAXOS_OUTPUT": "json"}
         cluster.start()
         cluster.wait_ready()
@@ -46,7 +47,7 @@ def observed(folder: Path) -> dict[str, Any]:
         for call in CALLS:
             program, *words = call.split()
             done = subprocess.run(
-                [Path(sys.executable).with_name(program), *words],
+                [*calm.program(program), *words],
                 cwd=folder, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False,
             )  # fmt: skip
             found[call] = {"exit": done.returncode, "stdout": shape_of_output(done.stdout)}

@@ -41,8 +41,9 @@ class Browser:
         self._came = b""
         self._asked = 0
         self._session = ""
-        page = next(one for one in self.call("Target.getTargets")["targetInfos"] if one["type"] == "page")
-        self._session = self.call("Target.attachToTarget", targetId=page["targetId"], flatten=True)["sessionId"]
+        while not (pages := [one for one in self.call("Target.getTargets")["targetInfos"] if one["type"] == "page"]):
+            time.sleep(0.02)  # it answers before it has one
+        self._session = self.call("Target.attachToTarget", targetId=pages[0]["targetId"], flatten=True)["sessionId"]
         self.resize(width, height)
         self.call(
             "Emulation.setEmulatedMedia",
@@ -58,7 +59,7 @@ class Browser:
         self._session = ""
         try:
             self.call("Browser.close")
-            self._process.wait(10)
+            self._process.wait(60)
         finally:
             self._process.kill()
             self._process.wait()
@@ -101,7 +102,7 @@ class Browser:
         assert "exceptionDetails" not in answer, answer["exceptionDetails"]
         return answer["result"].get("value")
 
-    def wait(self, script: str, seconds: float = 30.0) -> Any:
+    def wait(self, script: str, seconds: float = 60.0) -> Any:
         """Wait until an expression is true, and return its value."""
         deadline = time.monotonic() + seconds
         while not (value := self.run(script)):

@@ -2,16 +2,10 @@
 
 import os
 import subprocess
-import sys
 from collections.abc import Mapping
 from pathlib import Path
 
-MODULES = {
-    "paxoscluster": "paxos_twisted.lab.commands.main",
-    "paxosctl": "paxos_twisted.ctl.main",
-    "auctionclient": "paxos_twisted_client.auctionclient",
-    "bankclient": "paxos_twisted_client.bankclient",
-}
+import calm
 
 PATIENCE_S = 240.0
 """For one command on a busy machine."""
@@ -23,7 +17,7 @@ def start(
     """Start one of our programs with pipes, as its console script would. `env` is added to the environment."""
     clean = {name: value for name, value in os.environ.items() if not name.startswith("PAXOS_") or "TEST" in name}
     return subprocess.Popen(
-        [sys.executable, "-c", f"from {MODULES[program]} import main; main()", *map(str, words)],
+        [*calm.program(program), *map(str, words)],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,

@@ -14,6 +14,8 @@ from paxos_twisted.lab.local.cluster import LocalCluster
 from paxos_twisted.storage.archive import logs_in, passages
 from paxos_twisted.types import NodeId
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.mark.parametrize("engine", ["multipaxos", "epaxos"])
 def test_an_archive_goes_on_whatever_is_restarted(tmp_path: Path, engine: str) -> None:

@@ -6,6 +6,7 @@ import time
 from pathlib import Path
 
 import pytest
+from cluster_tools import succeed
 
 from paxos_twisted.lab.local.cluster import LocalCluster
 
@@ -13,7 +14,6 @@ pytestmark = pytest.mark.integration
 
 WAIT_S = 60.0
 TWISTD = [sys.executable, "-c", "from twisted.scripts.twistd import run; run()", "--reactor=asyncio", "-n"]
-BANKCLIENT = "from paxos_twisted_client.bankclient import main; main()"
 
 
 def test_a_cluster_on_asyncio_serves(tmp_path: Path) -> None:
@@ -34,10 +34,7 @@ def test_a_cluster_on_asyncio_serves(tmp_path: Path) -> None:
             assert time.monotonic() < until, "not ready"
             assert all(node.poll() is None for node in nodes), "a node has ended"
             time.sleep(0.05)
-        words = ["--bench", "--no-progress", "--clients", "4", "-n", "50"]
-        subprocess.run(
-            [sys.executable, "-c", BANKCLIENT, *config, *words], capture_output=True, check=True, timeout=WAIT_S
-        )
+        succeed("bankclient", *config, "--bench", "--clients", 4, "-n", 50)
     finally:
         for process in nodes:
             process.terminate()

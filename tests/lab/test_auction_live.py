@@ -2,11 +2,11 @@
 
 import json
 import os
-import sys
 from pathlib import Path
 
 import pexpect
 import pytest
+from calm import STEADY, at_rest, program
 from cluster_tools import run, succeed
 from paxos_twisted_client import Refused, connect
 
@@ -31,7 +31,7 @@ def test_no_acknowledged_bid_is_lost_when_the_primary_is_killed() -> None:  # [A
 
 
 def test_who_may_open_and_close_and_under_which_name_one_bids(tmp_path: Path) -> None:
-    cluster = LocalCluster.create(tmp_path / "auction", application="auction")
+    cluster = LocalCluster.create(tmp_path / "auction", application="auction", more=STEADY)
     where = "-c", cluster.config_path
 
     def ann(*words: str) -> str:
@@ -44,6 +44,7 @@ def test_who_may_open_and_close_and_under_which_name_one_bids(tmp_path: Path) ->
         cluster.leader()
         succeed("paxosctl", *where, "certs", "make", "ann")
         succeed("paxosctl", *where, "users", "add", "ann")
+        at_rest(cluster)  # every node knows her
         assert ann("start") == "not done: you may not do this: it needs the right 'auctioneer'\n"
         succeed("auctionclient", *where, "start")
         assert ann("bid", "120") == "success: 120 is the highest bid\n"
@@ -64,20 +65,17 @@ def test_on_the_screen_an_integer_is_a_bid_and_anything_else_asks(tmp_path: Path
     cluster = LocalCluster.create(tmp_path / "auction", application="auction")
     for node in cluster.members:
         cluster.options[node] = ["--answer-delay", "100ms"]
-    start = "from paxos_twisted_client.auctionclient import main; main()"
+    python, *words = *program("auctionclient"), "-id", "ann", "-c", str(cluster.config_path)
     environment = dict(os.environ, TERM="xterm", XDG_STATE_HOME=str(tmp_path), NO_COLOR="1")
     with cluster:
         cluster.start()
         cluster.wait_ready()
         cluster.leader()
-        screen = pexpect.spawn(
-            sys.executable, ["-c", start, "-id", "ann", "-c", str(cluster.config_path)],
-            env=environment, timeout=30, encoding="utf-8", dimensions=(30, 120),
-        )  # fmt: skip
+        screen = pexpect.spawn(python, words, env=environment, timeout=60, encoding="utf-8", dimensions=(30, 120))
         try:
             screen.expect("An integer is a bid")
             screen.expect("there is no auction")
-            screen.sendline("/start 20s")
+            screen.sendline("/start 10m")
             screen.expect("live, ")
             screen.sendline("120")
             screen.expect("success: 120 is the highest bid")

@@ -2,18 +2,18 @@
 
 import json
 import os
-import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pexpect
 import pytest
+from calm import program
 from cluster_tools import succeed
 
 from paxos_twisted.lab.local.client_runs import ClientRun
 from paxos_twisted.lab.local.cluster import LocalCluster
 from paxos_twisted.lab.local.ports import free_ports
+from paxos_twisted.observe.node_api import NodeStatus
 from paxos_twisted.types import NodeId
 
 pytestmark = pytest.mark.integration
@@ -45,7 +45,7 @@ def test_servers_start_in_any_order(order: tuple[NodeId, ...], tmp_path: Path) -
     with cluster:
         for node in order:
             cluster.start(node)
-            time.sleep(0.2)
+            cluster.until(lambda node=node: isinstance(cluster.statuses()[node], NodeStatus), 60, "it does not answer")
         with ClientRun("chatclient", ["post", "hall", "hello"], cluster.config_path, tmp_path / "out") as client:
             assert client.wait(40) == 0, client.errors.read_text()
         cluster.wait_ready()
@@ -86,14 +86,11 @@ def test_a_listener_misses_nothing_when_the_leader_dies(chat: LocalCluster, tmp_
 
 
 def test_the_screen_shows_what_others_say_while_one_types(chat: LocalCluster) -> None:
-    start = "from paxos_twisted_client.chatclient import main; main()"
     environment = dict(os.environ, TERM="xterm", XDG_STATE_HOME=str(chat.directory), NO_COLOR="1", PAXOS_NAME="ann")
 
     def screen(*options: str) -> pexpect.spawn:
-        arguments = ["-c", start, "-c", str(chat.config_path), *options]
-        return pexpect.spawn(
-            sys.executable, arguments, env=environment, timeout=30, encoding="utf-8", dimensions=(30, 100)
-        )
+        python, *words = *program("chatclient"), "-c", str(chat.config_path), *options
+        return pexpect.spawn(python, words, env=environment, timeout=60, encoding="utf-8", dimensions=(30, 100))
 
     ann, bob = screen("-manual"), screen("-uid", "bob")
     try:

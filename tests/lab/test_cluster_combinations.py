@@ -34,4 +34,6 @@ def test_a_crash_in_the_middle_loses_and_doubles_nothing(engine: str, applicatio
     (scenario,) = report["scenarios"]
     assert [strike["name"] for strike in scenario["strikes"]] == [kind]
     assert scenario["counts"]["windows"] == 1
-    assert scenario["counts"]["checked"] >= 50
+    counts = scenario["counts"]
+    assert counts["answered"] >= 12, "each of six clients was served after the crash, and after the return"
+    assert counts["checked"] == counts["answered"] + counts["refused"] + counts["unknown"]

@@ -1,7 +1,6 @@
 """`paxoscluster up` on a terminal: a live table, orders from elsewhere, an end that leaves nothing behind."""
 
 import os
-import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -9,7 +8,8 @@ from signal import SIGINT, SIGKILL, SIGTERM, Signals
 
 import pexpect
 import pytest
-from cluster_tools import MODULES, succeed
+from calm import program
+from cluster_tools import succeed
 
 from paxos_twisted.lab.local.cluster import GONE, LocalCluster
 from paxos_twisted.lab.local.processes import Process
@@ -24,14 +24,8 @@ class Terminal:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        program = f"from {MODULES['paxoscluster']} import main; main()"
-        self.child = pexpect.spawn(
-            sys.executable,
-            ["-c", program, "up", "--dir", str(folder)],
-            dimensions=(40, 100),
-            encoding="utf-8",
-            timeout=WAIT_S,
-        )
+        python, *words = *program("paxoscluster"), "up", "--dir", str(folder)
+        self.child = pexpect.spawn(python, words, dimensions=(40, 100), encoding="utf-8", timeout=WAIT_S)
         self.child.expect("leads")
         self.rest = ""
         self._reader = threading.Thread(target=self._read)
@@ -90,13 +84,12 @@ def test_nodes_that_another_command_restarts_are_its_children_too(terminal: Term
 
 
 def test_a_soak_that_is_interrupted_says_how_far_it_came(tmp_path: Path) -> None:
-    program = f"from {MODULES['paxoscluster']} import main; main()"
-    words = ["-c", program, "soak", "--rounds", "500", "--seed", "1", "--kind", "kill follower"]
+    python, *words = *program("paxoscluster"), "soak", "--rounds", "500", "--seed", "1", "--kind", "kill follower"
     env = os.environ | {"TMPDIR": str(tmp_path)}
-    child = pexpect.spawn(sys.executable, words, dimensions=(40, 100), encoding="utf-8", timeout=WAIT_S, env=env)
-    child.expect("2/500 faults")
+    child = pexpect.spawn(python, words, dimensions=(40, 100), encoding="utf-8", timeout=WAIT_S, env=env)
+    child.expect(r"[1-9]\d*/500 faults")  # not every number is drawn
     child.sendintr()
-    child.expect(r"interrupted after \d+ faults")
+    child.expect(r"interrupted after [1-9]\d* faults?")
     child.expect(pexpect.EOF)
     child.close()
     assert child.exitstatus == 130

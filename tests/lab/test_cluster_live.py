@@ -17,6 +17,7 @@ from urllib.request import Request, urlopen
 import msgspec
 import pytest
 from browser import CHROMIUM, Browser
+from calm import STEADY, at_rest
 from cluster_tools import run, start, succeed
 from rich.console import Console
 
@@ -24,7 +25,6 @@ from paxos_twisted.ctl.watch import Screen, Stories
 from paxos_twisted.lab.local.cluster import FROZEN, GONE, RUNNING, ClusterError, LocalCluster
 from paxos_twisted.lab.local.memory import remembering
 from paxos_twisted.lab.local.processes import identify
-from paxos_twisted.observe.agreement import Verdict, judge, verdict_of, wait_until_quiet
 from paxos_twisted.observe.node_api import NodeStatus, NodeUnreachable, who_leads
 from paxos_twisted.types import NodeId
 
@@ -37,9 +37,10 @@ THREE = [NodeId(1), NodeId(2), NodeId(3)]
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     """Three nodes for all tests of this module. Each leaves them running."""
-    with LocalCluster.create(tmp_path_factory.mktemp("live") / "cluster", name="live") as made:
+    with LocalCluster.create(tmp_path_factory.mktemp("live") / "cluster", name="live", more=STEADY) as made:
         made.start()
         made.wait_ready(timeout_s=WAIT_S)
+        at_rest(made)
         yield made
 
 
@@ -50,6 +51,7 @@ def healed(cluster: LocalCluster) -> Iterator[LocalCluster]:
     cluster.thaw(*cluster.members)
     cluster.start()
     cluster.wait_ready(timeout_s=WAIT_S)
+    at_rest(cluster)
 
 
 def ctl(cluster: LocalCluster, *words: object) -> str:
@@ -111,6 +113,7 @@ def test_the_leader_hands_over_when_asked(cluster: LocalCluster) -> None:
     text = ctl(cluster, "leader", "--move")
     assert f"(it was node {before})" in text
     after = cluster.leader(other_than=before)
+    at_rest(cluster)
     assert f"node {after} at " in ctl(cluster, "leader")
 
 
@@ -129,18 +132,18 @@ def test_whoever_watches_reads_how_a_leader_dies_and_another_one_takes_over(heal
     stories.look()
     succeed("bankclient", "--config", healed.config_path, "deposit", 5, 7)
     until("✓ decided")
+    until('Accept: Vote for "deposit 7 into account 5" in slot')  # before the only one dies that tells of it
     healed.kill(leader)
-    until("leads, in round")
     for text in (
-        'Accept: Vote for "deposit 7 into account 5" in slot',
         "Learn: I have voted in slot",
         f"finds nobody at node {leader}: its process is dead",
         "AskFollow: Would you follow me?",
         "WouldFollow: Yes, I would follow you.",
         "Prepare: Promise me round",
         "Promise: I promise round",
+        "leads, in round",
     ):
-        assert text in out.getvalue()
+        until(text)  # each node is asked at a moment of its own
     assert "Heartbeat" not in out.getvalue()
 
 
@@ -263,6 +266,7 @@ def test_a_transfer_is_done_once_though_its_leader_is_killed_by_a_click(healed: 
             page.run(f"{client(1)}.requestSubmit()")  # deposit 100 into 1
             page.wait(f"!!{client(1)}.querySelector('.done')")
             click(*(f"Freeze node {node}" for node in followers))
+            healed.until(lambda: {healed.state(node) for node in followers} == {FROZEN}, WAIT_S, "not frozen")
             page.run(f"{client(2)}.requestSubmit()")  # transfer 10 from 1 to 2
             page.wait(f"!!{client(2)}.querySelector('.waiting')")
             click(f"Kill node {leader}", *(f"Mend node {node}" for node in followers))
@@ -353,19 +357,20 @@ def test_nothing_is_left_of_a_node_that_somebody_else_has_killed(healed: LocalCl
     assert not Path(f"/proc/{process.pid}").exists(), "it waits for its parent"
 
 
-def test_a_frozen_node_is_dead_to_others_and_thaws(healed: LocalCluster) -> None:
-    leader = healed.leader()
-    local(healed, "freeze", leader)
-    assert healed.state(leader) == FROZEN
-    assert isinstance(healed.statuses()[leader], NodeUnreachable)
-    healed.leader(WAIT_S, other_than=leader)
-    assert "❄ frozen" in local(healed, "status")
-    local(healed, "thaw")
-    assert healed.state(leader) == RUNNING
-    healed.wait_ready(timeout_s=WAIT_S)
-    statuses, quiet = wait_until_quiet(healed.apis, WAIT_S)
-    assert quiet
-    assert verdict_of(judge(statuses)) is Verdict.OK
+def test_a_frozen_node_is_dead_to_others_and_thaws(tmp_path: Path) -> None:
+    with LocalCluster.create(tmp_path) as cluster:  # not a steady one: silence is to be noticed
+        cluster.start()
+        cluster.wait_ready(timeout_s=WAIT_S)
+        leader = cluster.leader()
+        local(cluster, "freeze", leader)
+        cluster.until(lambda: cluster.state(leader) == FROZEN, WAIT_S, "not frozen")
+        assert isinstance(cluster.statuses()[leader], NodeUnreachable)
+        cluster.leader(WAIT_S, other_than=leader)
+        assert "❄ frozen" in local(cluster, "status")
+        local(cluster, "thaw")
+        assert cluster.state(leader) == RUNNING
+        cluster.wait_ready(timeout_s=WAIT_S)
+        assert list(at_rest(cluster)) == THREE
 
 
 def test_a_follower_that_is_stopped_in_order_and_started_again_deposes_nobody(healed: LocalCluster) -> None:
@@ -376,9 +381,7 @@ def test_a_follower_that_is_stopped_in_order_and_started_again_deposes_nobody(he
     assert healed.state(follower) == GONE
     healed.start(follower)
     healed.wait_ready(timeout_s=WAIT_S)
-    statuses, quiet = wait_until_quiet(healed.apis, WAIT_S)
-    assert quiet
-    assert verdict_of(judge(statuses)) is Verdict.OK
+    assert list(at_rest(healed)) == THREE
     status = healed.apis[leader].status()
     assert (status.role, status.round) == ("leader", rnd)
 
@@ -396,9 +399,7 @@ def test_everything_survives_the_death_of_all(healed: LocalCluster) -> None:
     healed.start()
     healed.wait_ready(timeout_s=WAIT_S)
     assert "balance 100" in succeed("bankclient", "--config", healed.config_path, "balance", 21)
-    statuses, quiet = wait_until_quiet(healed.apis, WAIT_S)
-    assert quiet
-    assert verdict_of(judge(statuses)) is Verdict.OK
+    assert list(at_rest(healed)) == THREE
 
 
 def test_a_node_that_cannot_start_is_reported_with_the_end_of_its_log(healed: LocalCluster) -> None:

@@ -8,7 +8,6 @@ import socket
 import sqlite3
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -202,8 +201,7 @@ def test_it_ends_with_its_nodes_and_leaves_those_of_another_one_alone(made: Loca
             first.send_signal(signal.SIGINT)
             first.send_signal(signal.SIGCONT)
             first.communicate(timeout=WAIT_S)
-            assert first.returncode == 0
-            time.sleep(0.5)
+            assert first.returncode == 0  # whatever it would stop, it has waited for
             assert [made.process(node) for node in made.members] == processes
             assert made.alive() == [1, 2, 3]
             assert "stopped: nodes 1, 2, 3" in succeed("paxoscluster", "down", *where)
@@ -216,7 +214,7 @@ def test_it_ends_with_its_nodes_and_leaves_those_of_another_one_alone(made: Loca
 
 @pytest.mark.integration
 def test_an_interrupted_demo_leaves_nothing_and_is_no_failure(tmp_path: Path) -> None:
-    with running("demo", env={"TMPDIR": str(tmp_path)}) as demo:
+    with running("demo", "-n", 100_000, env={"TMPDIR": str(tmp_path)}) as demo:
         assert demo.stdout is not None
         assert any("each a process with its own disk" in line for line in demo.stdout)
         demo.send_signal(signal.SIGINT)

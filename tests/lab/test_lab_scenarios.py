@@ -7,12 +7,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from calm import STEADY, at_rest
 from cluster_tools import start, succeed
 
 from paxos_twisted.lab.local.cluster import LocalCluster
-from paxos_twisted.observe.agreement import Verdict, judge, verdict_of, wait_until_quiet
-from paxos_twisted.observe.node_api import NodeStatus
-from paxos_twisted.types import NodeId
 
 pytestmark = pytest.mark.integration
 
@@ -22,22 +20,14 @@ WAIT_S = 60.0
 @pytest.fixture(params=["lab", "default"])
 def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LocalCluster]:
     """Three fresh nodes: as the lab wants them (one slot at a time, the highest id leads), and as we do."""
-    more = "reads_take_slots: true\n"  # the lab counts them
+    more = f"{STEADY}reads_take_slots: true\n"  # the lab counts them
     with LocalCluster.create(tmp_path / "cluster", name="lab5", profile=request.param, more=more) as made:
         made.start()
         made.wait_ready(timeout_s=WAIT_S)
-        made.leader(WAIT_S)
+        if request.param == "lab":  # another one leads until it is there
+            made.until(lambda: made.leader() == 3, WAIT_S, "the highest id does not lead")
+        at_rest(made)
         yield made
-
-
-def quiet_statuses(cluster: LocalCluster, *dead: NodeId) -> list[NodeStatus]:
-    """What the living nodes say once nothing moves any more. They must agree."""
-    apis = {node: api for node, api in cluster.apis.items() if node not in dead}
-    statuses, quiet = wait_until_quiet(apis, WAIT_S)
-    checks = judge(statuses)
-    assert quiet, checks
-    assert verdict_of(checks) is Verdict.OK, checks
-    return [status for status in statuses.values() if isinstance(status, NodeStatus)]
 
 
 def bench(cluster: LocalCluster, *words: object) -> dict[str, Any]:
@@ -68,7 +58,7 @@ def test_1_two_clients_by_hand_one_of_them_redirected(cluster: LocalCluster) -> 
     assert re.search(r"account 17: balance 70", out_second), out_second + err_second
     assert re.search(r"account 18: balance 30", out_second), out_second + err_second
     assert f"node {leader}" in err_first
-    for status in quiet_statuses(cluster):
+    for status in at_rest(cluster).values():
         assert status.adu + 1 == 6
 
 
@@ -80,14 +70,14 @@ def test_2_five_hundred_transactions_and_the_leader_crashes(cluster: LocalCluste
     assert report["together"]["answered"] == 500
     assert report["marks"][0]["time_ns"]
     successor = cluster.leader(WAIT_S, other_than=leader)
-    for status in quiet_statuses(cluster, leader):
+    for status in at_rest(cluster).values():
         assert status.commands.applied == 500
         assert status.adu + 1 == 500 + status.commands.noops + status.commands.duplicates
     cluster.start(leader)
     cluster.wait_ready(timeout_s=WAIT_S)
     if cluster.config.settings.policy == "lab":
         assert cluster.leader(WAIT_S, other_than=successor) == leader, "the highest id takes leadership back"
-    assert len({status.state_hash for status in quiet_statuses(cluster)}) == 1
+    assert len({status.state_hash for status in at_rest(cluster).values()}) == 1
     if cluster.config.settings.policy == "sticky":
         assert cluster.leader(WAIT_S) == successor, "a node that returns does not disturb the leader"
 
@@ -95,6 +85,6 @@ def test_2_five_hundred_transactions_and_the_leader_crashes(cluster: LocalCluste
 def test_3_three_clients_five_hundred_each_are_exactly_1500_slots_on_every_replica(cluster: LocalCluster) -> None:
     report = bench(cluster, "-n", 500, "--clients", 3)
     assert report["together"]["answered"] == 1500
-    for status in quiet_statuses(cluster):
+    for status in at_rest(cluster).values():
         assert status.adu + 1 == 1500
         assert status.commands.applied == 1500

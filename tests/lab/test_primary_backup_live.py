@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from calm import STEADY, at_rest
 from cluster_tools import run, succeed
 
 from paxos_twisted.lab.local.cluster import LocalCluster
@@ -23,7 +24,7 @@ def status(cluster: LocalCluster, node: int) -> dict[str, Any]:
     address = cluster.config.node(node).http
     assert address is not None
     try:
-        with urllib.request.urlopen(f"http://{address}/status", timeout=2) as answer:
+        with urllib.request.urlopen(f"http://{address}/status", timeout=WAIT_S) as answer:
             return dict(json.load(answer))
     except OSError:
         return {}
@@ -58,10 +59,11 @@ def agree(cluster: LocalCluster) -> None:
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     """Three nodes for the tests of this module that need no other number. Each leaves all of them in the view."""
     directory = tmp_path_factory.mktemp("primary-backup") / "cluster"
-    with LocalCluster.create(directory, engine="primary-backup", name="pb") as made:
+    with LocalCluster.create(directory, engine="primary-backup", name="pb", more=STEADY) as made:
         made.start()
         made.wait_ready(timeout_s=WAIT_S)
         until(lambda: len(members(made, 1)) == 3, "all three are in the view")
+        at_rest(made)
         yield made
 
 
@@ -108,11 +110,12 @@ def test_the_primary_hands_over_when_asked(cluster: LocalCluster) -> None:
     succeed("paxosctl", "--config", cluster.config_path, "leader", "--move")
     assert cluster.leader(other_than=NodeId(primary)) == head
     until(lambda: set(members(cluster, head)) == {head, last, primary}, "nobody is left out")
+    at_rest(cluster)
 
 
 def test_metrics_tell_of_views(cluster: LocalCluster) -> None:
     address = cluster.config.node(cluster.leader()).http
-    with urllib.request.urlopen(f"http://{address}/metrics", timeout=5) as answer:
+    with urllib.request.urlopen(f"http://{address}/metrics", timeout=WAIT_S) as answer:
         text = answer.read().decode()
     assert "\npaxos_view_backups 2.0\n" in text
     assert "\npaxos_view_member 1.0\n" in text
@@ -120,7 +123,7 @@ def test_metrics_tell_of_views(cluster: LocalCluster) -> None:
 
 
 def test_two_nodes_of_which_one_suffices_when_the_network_is_trusted(tmp_path: Path) -> None:
-    more = "primary_backup: {mode: no-partitions}\n"
+    more = STEADY + "primary_backup: {mode: no-partitions}\n"
     with LocalCluster.create(tmp_path / "two", engine="primary-backup", nodes=2, more=more) as cluster:
         cluster.start()
         cluster.wait_ready(timeout_s=WAIT_S)

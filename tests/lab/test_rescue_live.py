@@ -3,12 +3,16 @@
 import shutil
 from pathlib import Path
 
+import pytest
+from calm import at_rest
 from cluster_tools import run, succeed
 
 from paxos_twisted.lab.local.cluster import LocalCluster
 from paxos_twisted.observe.node_api import NodeStatus
 from paxos_twisted.storage.directory import create
 from paxos_twisted.types import NodeId
+
+pytestmark = pytest.mark.integration
 
 ONE, TWO, THREE = map(NodeId, (1, 2, 3))
 
@@ -19,10 +23,9 @@ def test_a_cluster_goes_on_from_one_disk_and_the_old_nodes_cannot_disturb_it(tmp
         cluster.start()
         cluster.wait_ready()
         succeed("bankclient", "deposit", 17, 100, env=env)
-        slots = {
-            node: status.applied for node, status in cluster.wait_served().items() if isinstance(status, NodeStatus)
-        }
+        last = at_rest(cluster)[THREE].applied  # any two nodes may have answered the client
         cluster.kill(ONE)
+        at_rest(cluster)
         assert "serves clients" in run("paxosctl", "rescue", 1, env=env).stderr
         cluster.kill_all()
         shutil.rmtree(tmp_path / "data/2")
@@ -31,7 +34,7 @@ def test_a_cluster_goes_on_from_one_disk_and_the_old_nodes_cannot_disturb_it(tmp
         cluster.until(lambda: isinstance(cluster.statuses()[TWO], NodeStatus), 60, "node 2 does not answer")
 
         told = run("paxosctl", "rescue", 3, text="n\n", env=env)
-        assert (told.returncode, f"everything up to slot {slots[THREE]}" in told.stdout) == (1, True), told
+        assert (told.returncode, f"everything up to slot {last}" in told.stdout) == (1, True), told
         succeed("paxosctl", "rescue", 3, "--yes", env=env)
         cluster.start()  # the disk of node 1 was not lost after all
         assert succeed("bankclient", "balance", 17, env=env) == "account 17: balance 100\n"

@@ -7,7 +7,6 @@ import socket
 import struct
 import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -117,15 +116,10 @@ def test_batches_of_a_bench_survive_a_kill_on_every_engine(engine: str, tmp_path
         cluster.start()
         cluster.wait_ready(timeout_s=WAIT_S)
         client = ("bankclient", "--config", cluster.config_path, "--output", "json")
-        load = ("-n", 90, "--clients", 3, "--batch", 10, "--rate", 90)  # three seconds: time enough for a kill
-        end = ("--history", history, "--at", 60, "--run", f"touch {tmp_path}/now")
-        with ThreadPoolExecutor() as pool:
-            bench = pool.submit(succeed, *client, "--bench", *load, *end)
-            while not (tmp_path / "now").exists() and not bench.done():
-                time.sleep(0.01)
-            served = cluster.leader() if engine == "primary-backup" else NodeId(1)
-            cluster.kill(served)
-            clients = json.loads(bench.result())["clients"]
+        served = cluster.leader() if engine == "primary-backup" else NodeId(1)
+        load = ("-n", 90, "--clients", 3, "--batch", 10, "--history", history)
+        kill = ("--at", 60, "--run", f"kill -9 {cluster.apis[served].status().pid}")
+        clients = json.loads(succeed(*client, "--bench", *load, *kill))["clients"]
         assert [one["answered"] for one in clients] == [90, 90, 90]
         # The kernel closes the connections of a killed process, or resets those with a request that it had not read.
         assert any(one["reconnects"]["closed"] or one["reconnects"]["error"] for one in clients), clients

@@ -16,6 +16,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 import pytest
+from calm import STEADY, at_rest
 from cluster_tools import run, succeed
 from paxos_twisted_client import connect
 
@@ -36,10 +37,10 @@ pytestmark = pytest.mark.integration
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    with LocalCluster.create(tmp_path_factory.mktemp("strangers") / "cluster", more="pages: closed") as made:
+    with LocalCluster.create(tmp_path_factory.mktemp("strangers") / "cluster", more=f"{STEADY}pages: closed") as made:
         made.start()
         made.wait_ready()
-        made.leader()
+        at_rest(made)
         yield made
 
 
@@ -82,6 +83,7 @@ def test_nobody_tells_anything_to_whom_takes_the_place_of_a_dead_node(cluster: L
             assert said[:1] in (b"\x16", b""), "it begins with TLS"
     cluster.start(dead.id)
     cluster.wait_ready()
+    at_rest(cluster)
 
 
 def test_clients_of_others_are_told_why_they_are_refused(cluster: LocalCluster, tmp_path: Path) -> None:
@@ -148,7 +150,9 @@ def test_prometheus_may_look_until_it_is_removed(cluster: LocalCluster, tmp_path
 
 def test_a_user_may_do_what_the_operator_allows(cluster: LocalCluster) -> None:
     def ctl(*words: object) -> str:
-        return succeed("paxosctl", "-c", cluster.config_path, *words)
+        told = succeed("paxosctl", "-c", cluster.config_path, *words)
+        at_rest(cluster)  # ann may come to any node
+        return told
 
     def ann(*words: object) -> str:
         identity = {"PAXOS_IDENTITY": str(cluster.config.certs / "ann.crt")}
@@ -212,6 +216,7 @@ def test_the_certificate_of_a_node_that_is_no_member_is_taken_back(cluster: Loca
     assert run(*users, env=thief).returncode == 0
     assert "node 2 is a member" in run(*users, "log-out", "node-2").stderr
     succeed(*users, "log-out", "node-4")
+    at_rest(cluster)
     for words in users, ("bankclient", "-c", cluster.config_path, "withdraw", 17, 1):
         assert "this certificate of node 4 was taken back" in run(*words, env=thief).stderr
     issue(cluster.config.certs, "local", {4: []}, anew=True)

@@ -3,14 +3,16 @@
 from pathlib import Path
 
 import pytest
+from calm import at_rest
 from cluster_tools import run, succeed
 
 from paxos_twisted import __version__
 from paxos_twisted.lab.local.cluster import LocalCluster
 from paxos_twisted.lab.next_version import TALLY
-from paxos_twisted.observe.node_api import NodeStatus
 from paxos_twisted.storage.directory import DATABASE, place_of
 from paxos_twisted.types import NodeId
+
+pytestmark = pytest.mark.integration
 
 NEXT = str(Path(__file__).parent / "next_version")
 
@@ -44,7 +46,7 @@ def test_what_is_new_begins_when_all_nodes_know_it(tmp_path: Path, monkeypatch: 
         succeed("paxosctl", "members", "upgrade", env=env)
         assert places & {place_of(node.data_dir / DATABASE) for node in cluster.config.nodes}, "no bridge was crossed"
         deposit(400, counted=1)
-        assert {seen.format for seen in cluster.statuses().values() if isinstance(seen, NodeStatus)} == {5}
+        assert {seen.format for seen in at_rest(cluster).values()} == {5}
         restart(NEXT, 1, 2)  # from the new records
         deposit(500, counted=2)
 

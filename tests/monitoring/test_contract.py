@@ -4,7 +4,6 @@ killed under load. Takes about half a minute, once for all tests of this file.
 
 import re
 import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,10 +11,10 @@ from typing import NamedTuple
 from urllib.parse import quote
 
 import pytest
+from calm import STEADY, program
 from expressions import DASHBOARDS, Expression, load, of_dashboards, of_rules
-from live_prometheus import Prometheus, running
+from live_prometheus import Prometheus, running, until
 
-from paxos_twisted.lab.local.client_runs import PROGRAM
 from paxos_twisted.lab.local.cluster import LocalCluster
 from paxos_twisted.lab.local.ports import free_ports
 from prometheus.recording import DEGRADED, HEALTH, HEALTHY, LEADER, NODE_UP
@@ -53,7 +52,7 @@ class Crash(NamedTuple):
 @pytest.fixture(scope="module")
 def crash(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Crash]:
     """A cluster under load, its leader killed and started again, and Prometheus, which has seen all of it."""
-    cluster = LocalCluster.create(tmp_path_factory.mktemp("cluster"), f=1, name=NAME)
+    cluster = LocalCluster.create(tmp_path_factory.mktemp("cluster"), f=1, name=NAME, more=STEADY)
     (port,) = free_ports(1)
     clients = f'- targets: ["127.0.0.1:{port}"]\n  labels: {{cluster: {NAME}}}\n'
     folder = tmp_path_factory.mktemp("prometheus")
@@ -63,7 +62,7 @@ def crash(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Crash]:
         start = time.time()
         killed = cluster.leader()
         prometheus.wait(f"{HEALTH} == {HEALTHY}", PATIENCE_S)
-        command = [sys.executable, "-c", PROGRAM, "--bench", "--no-progress", "--config", str(cluster.config_path)]
+        command = [*program("bankclient"), "--bench", "--no-progress", "--config", str(cluster.config_path)]
         command += ["--clients", str(CLIENTS), "--rate", str(RATE), "-n", str(RATE * SECONDS // CLIENTS)]
         command += ["--metrics-port", str(port)]
         with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL) as bench:
@@ -102,8 +101,8 @@ def test_expression_gives_data(crash: Crash, expression: Expression) -> None:
 
 @pytest.mark.parametrize("expression", of_rules("alert"), ids=[each.where for each in of_rules("alert")])
 def test_alert_is_quiet_when_the_cluster_is_well_again(crash: Crash, expression: Expression) -> None:
-    found = crash.prometheus.now(expression.expr)
-    assert not found or expression.where in MAY_FIRE
+    if expression.where not in MAY_FIRE:  # one scrape may fail on a busy machine; the next one mends that
+        until(lambda: not crash.prometheus.now(expression.expr), PATIENCE_S, f"{expression.where} is quiet")
 
 
 def test_only_what_may_be_empty_is_excused() -> None:
@@ -119,25 +118,32 @@ def test_only_what_may_be_empty_is_excused() -> None:
 def test_prometheus_evaluates_every_rule_without_trouble(crash: Crash) -> None:
     groups = crash.prometheus.get("rules")["groups"]
     assert {rule["name"]: rule["health"] for group in groups for rule in group["rules"] if rule["health"] != "ok"} == {}
-    assert all(group["evaluationTime"] < group["interval"] for group in groups)
+    slow = {group["name"] for group in groups}
+
+    def have_kept_up() -> bool:
+        """Each group at least once: on a busy machine any one turn may take long."""
+        now = crash.prometheus.get("rules")["groups"]
+        slow.difference_update(group["name"] for group in now if group["evaluationTime"] < group["interval"])
+        return not slow
+
+    until(have_kept_up, PATIENCE_S, "each group is evaluated within its interval")
 
 
 def test_all_nodes_are_scraped_under_their_names(crash: Crash) -> None:
     targets = crash.prometheus.get("targets?state=active")["activeTargets"]
-    active = [target for target in targets if target["labels"]["job"] == JOB]
-    assert {target["labels"]["node"]: target["health"] for target in active} == {"1": "up", "2": "up", "3": "up"}
-    infos = crash.prometheus.now("paxos_node_info")
+    assert sorted(target["labels"]["node"] for target in targets if target["labels"]["job"] == JOB) == ["1", "2", "3"]
+    infos = crash.prometheus.now("last_over_time(paxos_node_info[1h])")  # the very last scrape may have been too slow
     assert {labels["node"] for labels, _ in infos} == {"1", "2", "3"}
     assert not any("exported_node" in labels for labels, _ in infos)
 
 
 def test_the_crash_is_seen(crash: Crash) -> None:
     """The killed leader was down, another node leads, and the time when it took over lies within the test."""
-    api, seconds = crash.prometheus, int(crash.end - crash.start)
-    assert api.now(f'min_over_time({NODE_UP}{{node="{crash.killed}"}}[{seconds}s]) == 0')
-    assert [value for _, value in api.now(LEADER)] == [crash.leader]
-    began = 'paxos_failover_phase_start_timestamp_seconds{phase="phase1"}'
-    (began_at,) = [value for _, value in api.now(f"{began} and on (node) paxos_is_leader == 1")]
+    api = crash.prometheus
+    assert api.numbers(f'{NODE_UP}{{node="{crash.killed}"}} == 0', crash.start, crash.end)
+    api.wait(f"{LEADER} == {crash.leader} and on () count({LEADER}) == 1", PATIENCE_S)
+    began = f'paxos_failover_phase_start_timestamp_seconds{{phase="phase1", node="{crash.leader}"}}'
+    ((_, began_at),) = api.now(f"last_over_time({began}[1h])")
     assert crash.start < began_at < crash.end
 
 

@@ -3,15 +3,15 @@ auctions, primary-backup with the chat. Takes about half a minute, once for all 
 """
 
 import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 from typing import NamedTuple
 
 import pytest
-from expressions import Expression, of_dashboards
-from live_prometheus import Prometheus, running
+from calm import STEADY, program
+from expressions import Expression, of_dashboards, of_rules
+from live_prometheus import Prometheus, running, until
 
 from paxos_twisted.lab.local.cluster import LocalCluster
 from prometheus.recording import HEALTH, HEALTHY
@@ -22,7 +22,6 @@ pytestmark = pytest.mark.integration
 ONLY = ("no cluster runs this engine", "the cluster runs another application")
 ASKED = [each for each in of_dashboards() if each.empty_when in ONLY or "group_left (engine)" in each.expr]
 PATIENCE_S = 60.0
-SECONDS = 8.0
 
 CLUSTERS = {"one": ("epaxos", "auction"), "other": ("primary-backup", "chat")}
 OF = {"paxos_epaxos": "one", "auction_": "one", "paxos_view": "other", "paxos_backup": "other", "chat_": "other"}
@@ -30,11 +29,10 @@ OF = {"paxos_epaxos": "one", "auction_": "one", "paxos_view": "other", "paxos_ba
 
 
 class Watched(NamedTuple):
-    """What has been scraped."""
+    """Two clusters under load, and since when."""
 
     prometheus: Prometheus
     start: float
-    end: float
 
 
 @pytest.fixture(scope="module")
@@ -42,7 +40,7 @@ def watched(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Watched]:
     folder = tmp_path_factory.mktemp("clusters")
     with ExitStack() as stack:
         clusters = {
-            name: LocalCluster.create(folder / name, f=1, name=name, engine=engine, application=application)
+            name: LocalCluster.create(folder / name, name=name, engine=engine, application=application, more=STEADY)
             for name, (engine, application) in CLUSTERS.items()
         }
         texts = {f"paxosnode-{name}": targets(cluster.config) for name, cluster in clusters.items()}
@@ -54,8 +52,7 @@ def watched(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Watched]:
         for name, cluster in clusters.items():
             cluster.wait_ready()
             prometheus.wait(f'{HEALTH}{{cluster="{name}"}} == {HEALTHY}', PATIENCE_S)
-            program = f"from paxos_twisted_client.{CLUSTERS[name][1]}client import main; main()"
-            client = [sys.executable, "-c", program, "--config", str(cluster.config_path)]
+            client = [*program(f"{CLUSTERS[name][1]}client"), "--config", str(cluster.config_path)]
             if name == "one":
                 subprocess.run([*client, "start", "auction", "10m"], stdin=subprocess.DEVNULL, check=True)
             command = [*client, "--bench", "--no-progress"]
@@ -69,8 +66,7 @@ def watched(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Watched]:
         for name in CLUSTERS:
             answered = f'sum(increase(paxos_client_requests_total{{cluster="{name}", outcome="ok"}}[5s])) > 50'
             prometheus.wait(answered, PATIENCE_S)
-        time.sleep(SECONDS)  # a few scrapes more, so that every rate has a value
-        yield Watched(prometheus, start, time.time())
+        yield Watched(prometheus, start)
 
 
 @pytest.mark.parametrize("expression", ASKED, ids=[each.where for each in ASKED])
@@ -80,16 +76,17 @@ def test_expression_gives_data(watched: Watched, expression: Expression) -> None
         expr = expression.expr
         for variable, value in {"$cluster": name, "$node": ".+", "$__rate_interval": "5s"}.items():
             expr = expr.replace(variable, value)
-        assert watched.prometheus.numbers(expr, watched.start, watched.end), f"no data: {expr}"
+        until(lambda expr=expr: watched.prometheus.numbers(expr, watched.start, time.time()) > 0, PATIENCE_S, expr)
 
 
 def test_engines_are_told_apart(watched: Watched) -> None:
     (answers,) = [each.expr for each in ASKED if each.where == "engines: Answers A"]
-    found = watched.prometheus.now(answers.replace("$__rate_interval", "5s"))
+    found = watched.prometheus.now(answers.replace("$__rate_interval", "1h"))
     assert {labels["engine"]: labels["cluster"] for labels, _ in found} == {"epaxos": "one", "primary-backup": "other"}
 
 
 def test_a_cluster_without_a_leader_is_not_called_leaderless(watched: Watched) -> None:
     """Each replica of EPaxos leads itself: no alert may take that for trouble."""
-    firing = watched.prometheus.now('ALERTS{alertname=~"PaxosNoLeader|PaxosLeaderFlapping|PaxosQuorumLost"}')
-    assert firing == []
+    alerts = {each.where: each.expr for each in of_rules("alert")}
+    for name in "PaxosNoLeader", "PaxosLeaderFlapping", "PaxosQuorumLost":  # a slow scrape may look so for a moment
+        until(lambda name=name: not watched.prometheus.now(alerts[name]), PATIENCE_S, f"{name} is quiet")

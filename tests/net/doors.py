@@ -11,7 +11,6 @@ import io
 import json
 import random
 import resource
-import socket
 import ssl
 import sys
 import tempfile
@@ -49,6 +48,7 @@ from paxos_twisted.core.users import Users, session_id, user_of
 from paxos_twisted.core.users import digest_of as key_of
 from paxos_twisted.formats import NEWEST
 from paxos_twisted.identity import GUEST, Identity, Who, node_file
+from paxos_twisted.lab.local.ports import free_ports
 from paxos_twisted.net.greeting import GreetingError, read_hello
 from paxos_twisted.net.tls import EncryptedPort, Handshakes
 from paxos_twisted.node.guard import RIGHTS
@@ -215,9 +215,8 @@ def pages() -> Door:
     """What comes to the HTTP port of a real node, from a user who may do everything. Only its members never change:
     it would dial them."""
     folder, reactor = tempfile.TemporaryDirectory(), EPollReactor()
-    with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as other:
-        ports = one.getsockname()[1], other.getsockname()[1]
-    config = parse(make_config(0, ports=[ports]), f"{folder.name}/cluster.yml")
+    port, http = free_ports(2)
+    config = parse(make_config(0, ports=[(port, http)]), f"{folder.name}/cluster.yml")
     make_certificates(config)
     node: Any = make_node(config, 1, reactor, first_start=True, tune=False, environ={}, on_failure=print)
     node.startService()

@@ -15,6 +15,7 @@ from twisted.python.failure import Failure
 
 from paxos_twisted import address as module
 from paxos_twisted.address import KNOWN_S, Address, Found, Unresolved, connect, look_up, resolve
+from paxos_twisted.lab.local.ports import free_ports
 from paxos_twisted.net import dial as dial_module
 from paxos_twisted.net.dial import STEP_S, Dial, why
 from paxos_twisted.net.transport import Sockets, TcpEndpoint
@@ -187,8 +188,7 @@ def test_a_name_is_listened_on_at_all_its_addresses_that_are_here(
 ) -> None:
     own: dict[str, Found] = {"me": ["127.0.0.1", "192.0.2.1", "127.0.0.2"], "nobody": Unresolved("nobody here")}
     sockets = Sockets(reactor, own)  # type: ignore[arg-type]
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        number = free.getsockname()[1]
+    (number,) = free_ports(1)
     port = sockets.listen(Address("me", number), Factory.forProtocol(Protocol))
     for host in "127.0.0.1", "127.0.0.2":
         socket.create_connection((host, number), 5).close()

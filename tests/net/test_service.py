@@ -10,6 +10,7 @@ from unittest.mock import Mock
 
 import msgspec
 import pytest
+from calm import STEADY
 from net_support import Pump, client_hello, encode
 from twisted.internet.epollreactor import EPollReactor
 
@@ -19,6 +20,7 @@ from paxos_twisted.config.config import Config, parse
 from paxos_twisted.core.command import Command, Seat
 from paxos_twisted.core.engine import DiskState
 from paxos_twisted.core.multipaxos.messages import Learn, Prepare
+from paxos_twisted.lab.local.ports import free_ports
 from paxos_twisted.net import dial
 from paxos_twisted.net.faults import FaultError
 from paxos_twisted.net.link import Phase
@@ -44,12 +46,9 @@ _frame = msgspec.msgpack.Decoder(
 )
 
 
-def configuration(folder: Path, count: int = 3) -> Config:
-    servers = [socket.create_server((HOST, 0)) for _ in range(count)]
-    ports = [server.getsockname()[1] for server in servers]
-    for server in servers:
-        server.close()
-    lines = ["cluster: demo", "engine: multipaxos", "application: bank", "security: clear", "nodes:"]
+def configuration(folder: Path, more: str = STEADY) -> Config:
+    ports = free_ports(3)
+    lines = ["cluster: demo", "engine: multipaxos", "application: bank", "security: clear", more, "nodes:"]
     lines += [f"  - {{id: {i}, address: '{HOST}:{port}', data_dir: data-{i}}}" for i, port in enumerate(ports, 1)]
     return parse("\n".join(lines) + "\n", str(folder / "cluster.yml"))
 
@@ -601,6 +600,14 @@ def test_orders_are_obeyed(cluster: Cluster) -> None:
         orders(cluster, leader).fault({"rules": ["9->1 loss=1"]})
     with pytest.raises(ValueError, match="takes no 'now'"):
         orders(cluster, leader).snapshot({"now": True})
+
+
+def test_a_leader_that_is_ordered_to_be_cut_off_is_replaced(cluster: Cluster, tmp_path: Path) -> None:
+    cluster.config = configuration(tmp_path, more="")  # silence is to be noticed
+    cluster.start(1, 2, 3, first_start=True)
+    cluster.until_ready()
+    leader = cluster.leader
+    node = cluster.nodes[leader]
     isolate = {"seed": 1, "rules": [f"{leader}<->* partition"]}
     assert orders(cluster, leader).fault(isolate) == {"rules": [f"{leader}<->* partition"], "seed": 1}
     others = [other for other in cluster.nodes.values() if other is not node]
@@ -613,7 +620,6 @@ def test_orders_are_obeyed(cluster: Cluster) -> None:
 def test_a_node_tells_its_story_until_nobody_has_asked_for_a_while(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watch, "SILENCE_S", 0.2)
     cluster.start(1, 2, 3, first_start=True)
     cluster.until_ready()
     parts = cluster.nodes[cluster.leader].parts
@@ -629,6 +635,7 @@ def test_a_node_tells_its_story_until_nobody_has_asked_for_a_while(
     client.close()
     story = asking.watch({"watch": begun.watch, "told": begun.told})
     assert {line.kind for line in story.lines} >= {"Accept", "decided"}
+    monkeypatch.setattr(watch, "SILENCE_S", 0.01)  # from the next question on
     again = asking.watch({"watch": "another", "told": 10**9})
     assert [line.text for line in again.lines][: len(story.lines)] == [line.text for line in story.lines]
     cluster.pump(lambda: len(parts.links.on_send) == 1)  # the tape of the live page

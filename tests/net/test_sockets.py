@@ -285,12 +285,17 @@ def test_who_asks_for_another_turn_has_it_after_another_look_at_what_came(reacto
 def test_events_without_end_leave_the_reactor_its_turn(reactor: EPollReactor, pump: Pump) -> None:
     turn = Turn(reactor)
     calls = Calls(gathered(reactor, turn))
-    turn.after = lambda: calls.soon(turn.soon)
-    calls.soon(turn.soon)
     told: list[int] = []
-    reactor.callLater(0.01, lambda: told.append(turn.turns))
+    timers: list[object] = []
+
+    def again() -> None:
+        calls.soon(turn.soon)
+        if turn.turns > 1 and not timers:  # they are under way
+            timers.append(reactor.callLater(0.01, lambda: told.append(turn.turns)))
+
+    turn.after = again
+    calls.soon(turn.soon)
     pump(lambda: told)
-    assert told[0] > 1
     calls.close()
 
 
@@ -365,8 +370,7 @@ def test_a_pull_producer_is_asked_until_it_ends(pair: Pair, pump: Pump) -> None:
 
 
 def test_a_refused_connection_is_told(reactor: EPollReactor, pump: Pump) -> None:
-    with socket.create_server((HOST, 0)) as server:
-        port = server.getsockname()[1]
+    (port,) = free_ports(1)
     failures: list[Any] = []
 
     class Dial(ClientFactory[Protocol]):

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from calm import STEADY
 from twisted.application.service import IServiceMaker
 from twisted.plugin import getPlugins
 from twisted.python.usage import UsageError
@@ -276,7 +277,7 @@ def test_help_of_both_commands(folder: Path) -> None:
 @pytest.mark.integration
 def test_node_starts_logs_as_asked_and_ends_on_sigterm(folder: Path) -> None:
     port, http = free_ports(2)
-    Path("one.yml").write_text(make_config(0, ports=[(port, http)], more="security: clear"))
+    Path("one.yml").write_text(make_config(0, ports=[(port, http)], more=f"{STEADY}security: clear"))
     command = [*NODE_COMMAND, "--config", "one.yml", "--node-id", "1", "--first-start", "--json-log"]
     with subprocess.Popen(command, cwd=folder, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as node:
         assert node.stdout is not None
