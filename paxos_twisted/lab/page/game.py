@@ -194,9 +194,9 @@ class Game:
                 self._askers.append(user)
                 self._tell("asked", f"{_name(user)} asks node {node} to put {_amount(user)} into the account.")
         elif verb == "admit":
-            epoch, end_ms = len(cluster.epochs), cluster.scheduler.now_ms + SERVED_MS
-            cluster.set_members(cluster.ids)
-            while len(cluster.epochs) == epoch and cluster.scheduler.now_ms < end_ms:
+            epoch, end_ms = cluster.membership.epoch, cluster.scheduler.now_ms + SERVED_MS
+            cluster.operator.set_members(cluster.ids)
+            while cluster.membership.epoch == epoch and cluster.scheduler.now_ms < end_ms:
                 cluster.run(STEP_MS)
         elif verb in ("cut", "mend"):
             self._cut_off(self._node(what), is_cut=verb == "cut")

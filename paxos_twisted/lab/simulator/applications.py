@@ -11,6 +11,7 @@ from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.apps.rules import Rules
 from paxos_twisted.apps.users import Habits
 from paxos_twisted.core.application import Application
+from paxos_twisted.core.command import Command
 from paxos_twisted.formats import NEWEST
 
 ON_PURPOSE: Final = "a mistake on purpose"
@@ -63,6 +64,12 @@ class Workload:
         if version >= NEXT and self.name == Bank.name:
             return NextBank()
         return BrittleStore() if self._is_brittle else self._app.state_machine()
+
+    def unstamped(self, raw: bytes) -> bytes:
+        """A command as its client sent it: with 0 where the proposer has put its time."""
+        application = self.application()
+        command = msgspec.msgpack.decode(raw, type=Command[application.op_type])  # type: ignore[name-defined]
+        return msgspec.msgpack.encode(msgspec.structs.replace(command, op=application.stamp(command.op, 0)))
 
     def checker(self) -> Rules[Any, Any]:
         """What the search of `paxos_twisted.check` works with."""

@@ -14,39 +14,29 @@ from typing import Any
 
 import msgspec
 
-from paxos_twisted.address import Address
 from paxos_twisted.check.history import History
-from paxos_twisted.core.command import Command, Seal, Seat, UserChange
 from paxos_twisted.core.engine import Engine
 from paxos_twisted.core.records import Bridge, Record
 from paxos_twisted.core.registry import ENGINES
 from paxos_twisted.core.replicated import ReplicatedState
-from paxos_twisted.core.standing import Standing, has_taken_over
-from paxos_twisted.core.table import Parts
-from paxos_twisted.identity import USER, Who
+from paxos_twisted.lab.simulator import ending
 from paxos_twisted.lab.simulator.applications import NEXT, Habits, Workload
-from paxos_twisted.lab.simulator.disk import AMPLE, SimDisk
+from paxos_twisted.lab.simulator.disk import SimDisk
 from paxos_twisted.lab.simulator.invariants import Violation
+from paxos_twisted.lab.simulator.membership import Membership
 from paxos_twisted.lab.simulator.model import Model
 from paxos_twisted.lab.simulator.network import CONNECTION_TIMEOUT_MS, SimNetwork
-from paxos_twisted.lab.simulator.node import SimNode, WatchedState
-from paxos_twisted.lab.simulator.order import check_order
+from paxos_twisted.lab.simulator.node import SimNode
+from paxos_twisted.lab.simulator.orders import Operator
 from paxos_twisted.lab.simulator.scheduler import Scheduler, VirtualClock
-from paxos_twisted.lab.simulator.sockets import Endpoint
 from paxos_twisted.lab.simulator.story import Story
 from paxos_twisted.lab.simulator.subjects import SUBJECTS
-from paxos_twisted.lab.simulator.telling import listed
 from paxos_twisted.lab.simulator.trace import Trace
 from paxos_twisted.lab.simulator.users import User
 from paxos_twisted.limits import LIMITS, Limits
 from paxos_twisted.net.faults import FaultLayer, Rule
 from paxos_twisted.observe.lines import CHANGE
-from paxos_twisted.replica.participation import Part
-from paxos_twisted.types import NodeId, Slot
-from paxos_twisted.wire.frames import FrameReader
-
-PROBE = Habits(requests=3, think_ms=1, timeout_ms=300)
-"""The client that comes when all is over."""
+from paxos_twisted.types import NodeId
 
 EVENTS_MAX = 400_000
 """A run that needs more is stuck in a circle of messages, which is a failure, too."""
@@ -87,7 +77,6 @@ class Cluster:
         self.takes_reads = self.subject.has_leader and not reads_take_slots
         self.addresses = {node: f"127.0.0.1:{7100 + node}" for node in self.ids}
         self.trace = trace
-        self._nodes_by_address = {address: node for node, address in self.addresses.items()}
         self.scheduler = Scheduler()
         self.story = None if trace is None or trace.tell is None else Story(self, trace.tell)
         self.clock = VirtualClock(self.scheduler)
@@ -96,10 +85,10 @@ class Cluster:
         self.model = Model(self.workload.application(NEXT))
         self.invariants = self.subject.invariants(self.ids, self.model, sample, self.settings)
         """Those of the newest epoch."""
-        self.epochs = [self.invariants]
-        """Of each epoch the evidence. What clients have asked for and were told is the same in all."""
+        self.membership = Membership(self)
+        self.operator = Operator(self)
         if sample.stamps:
-            self.invariants.unstamped = self._unstamped
+            self.invariants.unstamped = self.workload.unstamped
         self.network = SimNetwork(self.scheduler, self.stream("network"), latency_ms, limits.frame_bytes)
         self.nodes: dict[NodeId, SimNode] = {}
         for node in self.ids:
@@ -118,11 +107,6 @@ class Cluster:
         self.history: History[Any, Any] = History()
         self.unreachable: set[tuple[int, NodeId]] = set()
         """(client number, node): packets between them are lost."""
-        self.seals: list[Seal] = []
-        """What has ended each epoch."""
-        self.wishes: list[Sequence[NodeId]] = []
-        """The members that were asked for in the newest epoch: each of these may still be decided."""
-        self._arrived: set[str] = set()  # the data directories that have got to the newest epoch
         self.stops: list[tuple[NodeId, str]] = []
         """Processes that ended themselves, and why."""
         self.allowed_stops: set[NodeId] = set()
@@ -131,9 +115,9 @@ class Cluster:
         """Nodes whose disk was lost or replaced by an old one: they may run, but nobody may listen to them."""
         self.slowest_rate = 1.0
         """Of all clocks so far."""
-        self._is_healed = False
+        self.is_healed = False
         self._rules: list[Rule] = []
-        self._client_rng = self.stream("clients")
+        self.client_rng = self.stream("clients")
 
     # ---- set-up
 
@@ -146,11 +130,12 @@ class Cluster:
         """The same, before there is a cluster. (Seeding with a string does not depend on `hash()`.)"""
         return random.Random(f"{seed}/{name}")
 
-    def _unstamped(self, raw: bytes) -> bytes:
-        """A command as its client sent it: with 0 where the proposer has put its time."""
-        application = self.workload.application()
-        command = msgspec.msgpack.decode(raw, type=Command[application.op_type])  # type: ignore[name-defined]
-        return msgspec.msgpack.encode(msgspec.structs.replace(command, op=application.stamp(command.op, 0)))
+    def _on_durable(self, node: NodeId, records: Sequence[Record]) -> None:
+        if self.film is not None:  # first: the next line may find that it is wrong
+            self.film.durable(node, records)
+        self.nodes[node].invariants.on_durable(node, records)
+        if records and type(bridge := records[-1]) is Bridge:
+            self.membership.entered(node, bridge.standing, bridge.standing.begins)
 
     def empty_state(self, format_no: int) -> ReplicatedState:
         """One that nobody watches."""
@@ -174,43 +159,17 @@ class Cluster:
         added = []
         for _ in range(count):
             user = User(len(self.clients), self, habits or Habits(), name)
-            user.start(start_ms + int(self._client_rng.random() * 30))
+            user.start(start_ms + int(self.client_rng.random() * 30))
             self.clients.append(user)
             added.append(user)
         return added
-
-    def dial(self, user: int, name: str = "") -> Callable[[Address], Endpoint]:
-        """How the programs of a user reach nodes: `Pool(endpoint=…)`."""
-
-        def endpoint(address: Address) -> Endpoint:
-            node = self._nodes_by_address[str(address)]
-            machine, way = self.nodes[node], (user, node)
-
-            def note(arrow: str, data: bytes) -> None:
-                if arrow == "->":
-                    for payload in FrameReader(len(data)).feed(data):
-                        self.invariants.on_frame(payload)
-                if self.trace is not None:
-                    messages = [msgspec.msgpack.decode(payload) for payload in FrameReader(len(data)).feed(data)]
-                    self._note_text(f"user {user} {arrow} node {node}: {messages!r}")
-
-            return Endpoint(
-                self.scheduler,
-                self._client_rng,
-                machine,
-                is_cut=lambda: way in self.unreachable or not machine.is_powered,
-                is_cut_back=lambda: way in self.unreachable,
-                note=note,
-                who=Who(self.name, USER, name, self.scheduler.now_ms) if name else None,
-            )
-
-        return endpoint
 
     # ---- running
 
     def run(self, ms: int) -> None:
         """Let `ms` virtual milliseconds pass."""
-        self._run_until(self.scheduler.now_ms + ms)
+        self.scheduler.run(self.scheduler.now_ms + ms, EVENTS_MAX)
+        self._check_events()
 
     def run_until(self, condition: Callable[[], bool], bound_ms: int, what: str) -> int:
         """Run until `condition` holds and return how long it took.
@@ -231,15 +190,20 @@ class Cluster:
                 raise Violation(f"LIV: {what}: not within {bound_ms} ms. {self.describe()}")
             self._check_events()
 
-    def _run_until(self, time_ms: int) -> None:
-        self.scheduler.run(time_ms, EVENTS_MAX)
-        self._check_events()
-
     def _check_events(self) -> None:
         if self.scheduler.events >= EVENTS_MAX:
             raise Violation(f"LIV: more than {EVENTS_MAX} events. {self.describe()}")
 
     # ---- looking
+
+    @property
+    def members(self) -> tuple[NodeId, ...]:
+        """Of the newest epoch."""
+        return self.invariants.nodes
+
+    def live(self) -> list[NodeId]:
+        """Nodes whose process runs and belongs to the cluster."""
+        return [number for number in self.members if self.nodes[number].is_running and number not in self.banned]
 
     def leader(self) -> NodeId | None:
         """The running node that leads, as the engine's subject sees it; None when none does."""
@@ -260,16 +224,14 @@ class Cluster:
         assert engine is not None
         return engine
 
-    def have_met(self) -> bool:
-        """Whether all nodes run, and each may speak with each."""
-        drivers = [machine.driver for machine in self.nodes.values()]
-        return all(driver is not None and driver.participation.speaks_with_all for driver in drivers)
-
     def serves(self) -> bool:
         """Whether all nodes speak with each other, and clients are served: where there is no leader, by each."""
+        drivers = [machine.driver for machine in self.nodes.values()]
+        if not all(driver is not None and driver.participation.speaks_with_all for driver in drivers):
+            return False
         if self.subject.has_leader:
-            return self.have_met() and self.leader() is not None
-        return self.have_met() and all(self.engine(node).takes_commands for node in self.ids)
+            return self.leader() is not None
+        return all(self.engine(node).takes_commands for node in self.ids)
 
     def followers(self) -> list[NodeId]:
         """All nodes but the leader."""
@@ -349,7 +311,7 @@ class Cluster:
             if machine.is_running and machine.incarnation == incarnation:
                 machine.disk.kill()
                 machine.end()
-                if self._is_healed:
+                if self.is_healed:
                     self.restart(node)
 
         self.scheduler.after(30, end)
@@ -447,16 +409,17 @@ class Cluster:
 
     def add_rule(self, rule: Rule) -> None:
         """Set a rule of the message-fault layer."""
-        self._rules.append(rule)
-        self._set_rules()
+        self.set_rules([*self._rules, rule])
 
     def remove_rule(self, rule: Rule) -> None:
         """Take it out again."""
         if rule in self._rules:
             self._rules.remove(rule)
-        self._set_rules()
+        self.set_rules(self._rules)
 
-    def _set_rules(self) -> None:
+    def set_rules(self, rules: list[Rule]) -> None:
+        """These, and no others."""
+        self._rules = rules
         self.note(lambda: f"message faults: {self._rules!r}")
         now_ms = self.scheduler.now_ms
         self.network.faults = FaultLayer(self._rules, self.stream(f"faults {now_ms}"), now_ms) if self._rules else None
@@ -472,7 +435,7 @@ class Cluster:
         self.tell(node, f"gets {disk}")
         self.banned.add(node)
         self.allowed_stops.add(node)
-        for evidence in self.epochs:
+        for evidence in self.membership.epochs:
             evidence.mute(node)
 
     def lose_disk(self, node: NodeId) -> None:
@@ -481,169 +444,7 @@ class Cluster:
         self.ban(node, "an empty disk")
         self.disk(node).format(f"identity-{node}-{self.scheduler.now_ms}")
 
-    # ---- members
-
-    @property
-    def members(self) -> tuple[NodeId, ...]:
-        """Of the newest epoch."""
-        return self.invariants.nodes
-
-    def _on_durable(self, node: NodeId, records: Sequence[Record]) -> None:
-        if self.film is not None:  # first: the next line may find that it is wrong
-            self.film.durable(node, records)
-        self.nodes[node].invariants.on_durable(node, records)
-        if records and type(bridge := records[-1]) is Bridge:
-            self.entered(node, bridge.standing, bridge.standing.begins)
-
-    def set_members(self, members: Sequence[NodeId], format_no: int = 0) -> None:
-        """As `paxosctl members set`: let the data directories be members that these nodes have now; with a format, as
-        `upgrade`. Asked again until it is decided."""
-        what = "switch to the format of the next version" if format_no else f"make {listed(members)} the members"
-        format_no = format_no or self.model.application.format
-        epoch = len(self.epochs) - 1
-        seats = tuple(Seat(node, self.addresses[node], "", self.disk(node).identity) for node in members)
-
-        def ask() -> None:
-            if len(self.epochs) - 1 > epoch:
-                return
-            for machine in self.nodes.values():
-                is_there = machine.driver is not None and machine.epoch == epoch and not machine.is_frozen
-                is_able = machine.engine is not None and machine.engine.takes_commands and format_no <= machine.version
-                if is_there and is_able:
-                    self.tell(machine.node, f"is asked to {what}")
-                    machine.ask(lambda driver: driver.seal(seats, format_no))
-                    break
-            self.scheduler.after(200, ask)
-
-        self.note(lambda: f"the members shall be {seats!r}")
-        self.wishes.append(members)
-        ask()
-
-    def change_version(self, node: NodeId, version: int) -> None:
-        """The program of a machine is replaced by one whose newest format this is."""
-        self.kill(node)
-        self.tell(node, "gets the next version" if version == NEXT else "goes back to the version before")
-        self.nodes[node].version = version
-        self.restart(node)
-
-    def change_users(self, kind: Any, name: str, rights: tuple[str, ...] = (), bytes_max: int = 0) -> None:
-        """As `paxosctl users`: ordered again until somebody says that it is done."""
-        now_ms = self.scheduler.now_ms
-        change = UserChange(f"{now_ms}-{name}", now_ms, kind, name, rights, bytes_max=bytes_max)
-        self.invariants.on_request(msgspec.msgpack.encode(change))
-        done: list[str] = []
-        order = (
-            f"give {name} these rights: {', '.join(rights) or 'none'}"
-            if kind == "set"
-            else f"{kind.replace('-', ' ')} {name}"
-        )
-
-        def ask() -> None:
-            if done:
-                return
-            for machine in self.nodes.values():
-                engine = machine.engine
-                if machine.driver is not None and engine is not None and engine.takes_commands:
-                    self.tell(machine.node, f"is asked to {order}")
-                    machine.ask(lambda driver: driver.change_users(change, done.append))
-                    break
-            self.scheduler.after(200, ask)
-
-        self.note(lambda: f"users shall change: {change!r}")
-        ask()
-
-    def on_sealed(self, seal: Seal) -> None:
-        """A replica has applied a seal."""
-        if seal.epoch == len(self.epochs) - 1:
-            self.note(lambda: f"epoch {seal.epoch + 1} begins: {seal!r}")
-            members = [seat.node for seat in seal.members]
-            after = self.subject.invariants(members, self.model, self.workload.application(), self.settings)
-            after.go_on(self.invariants)
-            self.wishes, self._arrived = [], set()
-            self.epochs.append(after)
-            self.invariants = after
-            self.seals.append(seal)
-            self.model.application.format = seal.format
-            for node in self.ids:
-                if node not in members:
-                    self.banned.add(node)
-                    self.allowed_stops.add(node)
-        elif self.seals[seal.epoch] != seal:
-            raise Violation(f"AGR: epoch {seal.epoch} ends with {seal!r}, and with {self.seals[seal.epoch]!r}")
-
-    def entered(self, node: NodeId, standing: Standing, slot: Slot) -> None:
-        """The disk of a node is in another epoch, and has the state after this slot."""
-        self.note(lambda: f"node {node} enters epoch {standing.epoch}")
-        if standing.epoch == len(self.seals):
-            self._arrived.add(self.disk(node).identity)
-        if standing.is_member:
-            seats = self.seals[standing.epoch - 1].members if standing.epoch else ()
-            if (node, self.disk(node).identity) not in [(seat.node, seat.identity) for seat in seats]:
-                raise Violation(f"AGR: node {node} takes part in epoch {standing.epoch}, and no seal has let it in")
-            self.epochs[standing.epoch].view(node).snapshot = slot
-            self.banned.discard(node)
-
-    def is_changing(self) -> bool:
-        """Whether the members have changed, and `paxosctl members` would not yet say that it is done."""
-        if not self.seals:
-            return False
-        return not has_taken_over([seat.identity for seat in self.seals[-1].members], self._arrived)
-
-    def can_ask(self, machine: SimNode, other: SimNode) -> bool:
-        """Whether the admin port of another node answers `machine`."""
-        if other is machine or other.driver is None or other.is_frozen:
-            return False
-        return not (self.network.is_cut(other.node, machine.node) or self.network.is_cut(machine.node, other.node))
-
-    def ahead_of(self, machine: SimNode) -> SimNode | None:
-        """The running node in the newest epoch that `machine` can ask, if that is newer than its own."""
-        reachable = [
-            other for other in self.nodes.values() if other.epoch > machine.epoch and self.can_ask(machine, other)
-        ]
-        return max(reachable, key=lambda other: other.epoch, default=None)
-
     # ---- the end
-
-    def heal(self) -> None:
-        """End all faults and start whatever is down."""
-        self.note(lambda: "everything is healed")
-        self._is_healed = True
-        self.network.filter = None
-        self.network.tamper = None
-        self._rules.clear()
-        self._set_rules()
-        self.unreachable.clear()
-        for link in self.network.links.values():
-            self.network.mend(link.src.node, link.dst.node)
-        for number, machine in self.nodes.items():
-            machine.disk.factor = 1
-            machine.disk.is_full = False
-            machine.disk.room_bytes = AMPLE
-            machine.disk.fails_next = False
-            if machine.rate != 1.0:
-                machine.set_rate(1.0)
-            self.thaw(number)
-            self.restart(number)
-
-    def live(self) -> list[NodeId]:
-        """Nodes whose process runs and belongs to the cluster."""
-        return [number for number in self.members if self.nodes[number].is_running and number not in self.banned]
-
-    def is_quiet(self) -> bool:
-        """Every request has its outcome, and all live nodes have applied everything that is decided."""
-        if not all(client.is_done for client in self.clients):
-            return False
-        return self.invariants.is_level(self.live())
-
-    def _have_been_told(self) -> bool:
-        """No node waits for ever, and nobody knows why. A copy of a member's directory waits for all members, so also
-        for one that is lost, and says so."""
-        lost = self.banned.intersection(self.members)
-        disks = {node: self.disk(node) for node in lost}
-        copies = {node for node, disk in disks.items() if disk.image is not None and disk.standing().has_taken_part}
-        excused = {node for node in copies if len(lost) > 1 and self.nodes[node].epoch == len(self.seals)}
-        drivers = [self.nodes[node].driver for node in self.banned - excused]
-        return not any(driver is not None and driver.participation.part is Part.ASKING for driver in drivers)
 
     def liveness_ms(self) -> int:
         """LIV: within this time after the last fault everything that is open must be answered, and all nodes level.
@@ -657,43 +458,10 @@ class Cluster:
     def finish(self, bound_ms: int | None = None) -> int:
         """Heal everything and check what must hold at the end. Returns how long the cluster needed to get quiet.
 
-        Clients begin nothing new; what they have begun must end, and then a new client must be served at once.
-
         Raises:
             Violation: LIV, DUR, EQ or LIN.
         """
-        self.heal()
-        for client in self.clients:
-            client.stop()
-        bound = bound_ms or self.liveness_ms()
-        needed = self.run_until(self.is_quiet, bound, "every request is answered and all nodes are level")
-        self.run_until(self._have_been_told, bound, "who has lost its disk has heard that it may not take part")
-        self.add_clients(1, PROBE)
-        self.run_until(self.is_quiet, bound, "a new client is served and all nodes are level")
-        self.check_end()
+        ending.heal(self)
+        needed = ending.come_to_rest(self, bound_ms or self.liveness_ms())
+        ending.check(self)
         return needed
-
-    def check_end(self) -> None:
-        """DUR, EQ and LIN of a quiet cluster."""
-        for client in self.clients:
-            self.invariants.check_answers(client.answers)
-        states = [self.nodes[node].state for node in self.live()]
-        first = states[0]
-        assert first is not None
-        for state in states[1:]:
-            assert state is not None
-            for mine, other in zip(_tables(first), _tables(state), strict=True):
-                if _contents(mine) != _contents(other):
-                    raise Violation(f"EQ: two replicas differ in the table {mine.name} after slot {state.applied}")
-        self.model.check_state(first.application)
-        check_order(self.history, self.model, self.slowest_rate)
-
-
-def _contents(table: Parts[Any, Any]) -> bytes:
-    """As snapshots have it: how a replica keeps a row is its own affair."""
-    return msgspec.msgpack.encode([*table.items()])
-
-
-def _tables(state: WatchedState) -> list[Parts[Any, Any]]:
-    """The tables by their own names: `ReplicatedState.tables` may be what is broken."""
-    return [state.sessions.table, *state.application.tables(), state.users.table, state.users.keys, state.owners.table]

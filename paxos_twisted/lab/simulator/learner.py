@@ -33,7 +33,7 @@ class Pages:
         """A backup, or a passage of the log."""
         machine = self._cluster.nodes[self.node]
         driver = machine.driver
-        if driver is None or not self._cluster.can_ask(self._asker, machine):
+        if driver is None or not self._asker.can_ask(machine):
             raise NodeError("no answer")
         if name == "backup":
             yield BytesIO(b"".join(machine.backup()))
@@ -75,7 +75,7 @@ class SimLearner(Learner):
                 members=[MemberStatus(seat.node, seat.address, seat.http, seat.identity) for seat in other.seats],
             )
             for other in cluster.nodes.values()
-            if other.driver is not None and cluster.can_ask(self._machine, other) and other.disk.format_no == NEWEST
+            if other.driver is not None and self._machine.can_ask(other) and other.disk.format_no == NEWEST
         ]
         self._fetched_s = float("-inf")  # its pause is one of the real clock
         self.begin(statuses, self._machine.disk.identity)

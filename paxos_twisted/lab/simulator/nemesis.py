@@ -398,18 +398,18 @@ class Nemesis:
     def _can_lose(self, node: NodeId) -> bool:
         """Whether the members can go on without this disk, and so can those that may be the next ones."""
         cluster = self.cluster
-        if cluster.is_changing():  # whoever has left may have the only state [rule 38]
+        if cluster.membership.is_changing():  # whoever has left may have the only state [rule 38]
             return False
         if node in cluster.banned:
             return True
-        for members in cluster.wishes:
+        for members in cluster.membership.wishes:
             kept = set(members) - cluster.banned - {self._rotten}
             if node in kept and len(kept) - 1 <= len(members) // 2:
                 return False
         healthy = [other for other in cluster.members if other not in self._damaged]
         engines = {other: engine for other in healthy if (engine := cluster.nodes[other].engine) is not None}
         standings = [cluster.disk(other).standing() for other in healthy]
-        have_begun = all(one.is_member and one.epoch == len(cluster.seals) for one in standings)
+        have_begun = all(one.is_member and one.epoch == cluster.membership.epoch for one in standings)
         are_up = len(engines) == len(healthy)
         return node != self._rotten and have_begun and are_up and cluster.subject.can_lose(engines, node)
 
@@ -458,17 +458,17 @@ class Nemesis:
             members = sorted(self._rng.sample(members, len(members) - 2))
         healthy = [node for node in members if node in cluster.live()]
         if len(healthy) > len(members) // 2:
-            cluster.set_members(members)
+            cluster.operator.set_members(members)
 
     def _versions(self) -> None:
         cluster = self.cluster
         old = [node for node in cluster.members if cluster.nodes[node].version < NEXT]
         if not old and len(cluster.live()) == len(cluster.members) and cluster.model.application.format < NEXT:
-            cluster.set_members(cluster.members, NEXT)
+            cluster.operator.set_members(cluster.members, NEXT)
         if self._rng.random() < 0.2:  # also while that is under way
-            cluster.change_version(self._node(), NEWEST)
+            cluster.operator.change_version(self._node(), NEWEST)
         elif old:
-            cluster.change_version(self._rng.choice(old), NEXT)
+            cluster.operator.change_version(self._rng.choice(old), NEXT)
 
     def _backups(self) -> None:
         cluster, machine = self.cluster, self.cluster.nodes[self._node()]

@@ -16,7 +16,7 @@ from paxos_twisted.net.greeting import LocalNode
 from paxos_twisted.net.listener import Listener
 from paxos_twisted.net.turn import Turn
 from paxos_twisted.replica.inputs import Inputs
-from paxos_twisted.wire.client import Reply, reply_to
+from paxos_twisted.wire.client import Read, Reply, reply_to
 
 if TYPE_CHECKING:
     from paxos_twisted.lab.simulator.cluster import Cluster
@@ -86,6 +86,7 @@ class WatchedPort(ClientPort):
         self._listener = Listener(self.connections, cast(Any, None), self)  # peers come another way
         self.tell_members(node.seats)
         self._node = node
+        self._cluster = cluster
         self._on_reply = partial(node.invariants.on_reply, node.node)
 
     def accept(self, socket: Socket) -> None:
@@ -103,8 +104,22 @@ class WatchedPort(ClientPort):
     def answer_reads(self, asked: AskedReads, results: Sequence[Any]) -> None:
         """As in the base class."""
         for read, time, result in zip(asked.reads, asked.times, results, strict=True):
-            self._node.on_read(read, round(time * 1000), asked.age_ms, result)
+            self._on_read(read, round(time * 1000), asked.age_ms, result)
         super().answer_reads(asked, results)
+
+    def _on_read(self, read: Read[Any], came_ms: int, age_ms: int, result: Any) -> None:
+        """A read was answered from the state as it is now."""
+        node, cluster = self._node, self._cluster
+        assert node.state is not None
+        model, slot = cluster.model, node.state.applied
+        asked = node.state.application.stamp(read.op, node.date())  # as `ReplicatedState.read` has done in this moment
+        if cluster.film is not None and cluster.story is not None:
+            cluster.story.read(node.node, slot, f"{read.client}/{read.seq} ", f"a read at {came_ms} ms")
+        node.invariants.on_read(node.node, slot, asked, read.client, result)
+        if age_ms > 0:
+            model.old_reads.append((came_ms, age_ms, slot))
+        elif not age_ms:
+            model.reads.setdefault((read.client, read.seq), []).append((slot, result))
 
     def reply(self, client: int, reply: Reply) -> None:
         """As in the base class."""

@@ -3,6 +3,7 @@
 What they asked and learnt goes into a history, in the format of `paxos_twisted.check`.
 """
 
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -12,10 +13,13 @@ from paxos_twisted_client.options import Patience
 from paxos_twisted_client.pool import Move, Pool
 from paxos_twisted_client.session import OK, REFUSED, Request
 
-from paxos_twisted.address import parse_address
+from paxos_twisted.address import Address, parse_address
+from paxos_twisted.identity import USER, Who
 from paxos_twisted.lab.simulator.applications import Habits
+from paxos_twisted.lab.simulator.sockets import Endpoint
 from paxos_twisted.types import ClientId, NodeId
 from paxos_twisted.wire.client import ANY_AGE
+from paxos_twisted.wire.frames import FrameReader
 
 if TYPE_CHECKING:
     from paxos_twisted.lab.simulator.cluster import Cluster
@@ -84,7 +88,7 @@ class User:
             patience=Patience(read_s=read_s, request_s=request_s),
             rng=self._rng,
             now_ns=cluster.clock.now_ns,
-            endpoint=cluster.dial(self.number, self.name),
+            endpoint=dial(cluster, self.number, self.name),
             on_move=self._on_move,
             age_ms=self._age_ms,
         )
@@ -169,3 +173,32 @@ class User:
         if pool is self._pool:
             pool.close()
             self._run_program()
+
+
+def dial(cluster: "Cluster", user: int, name: str = "") -> Callable[[Address], Endpoint]:
+    """How the programs of a user reach nodes: `Pool(endpoint=…)`."""
+    nodes = {address: node for node, address in cluster.addresses.items()}
+
+    def endpoint(address: Address) -> Endpoint:
+        node = nodes[str(address)]
+        machine, way = cluster.nodes[node], (user, node)
+
+        def note(arrow: str, data: bytes) -> None:
+            if arrow == "->":
+                for payload in FrameReader(len(data)).feed(data):
+                    cluster.invariants.on_frame(payload)
+            if cluster.trace is not None:
+                messages = [msgspec.msgpack.decode(payload) for payload in FrameReader(len(data)).feed(data)]
+                cluster.note(lambda: f"user {user} {arrow} node {node}: {messages!r}")
+
+        return Endpoint(
+            cluster.scheduler,
+            cluster.client_rng,
+            machine,
+            is_cut=lambda: way in cluster.unreachable or not machine.is_powered,
+            is_cut_back=lambda: way in cluster.unreachable,
+            note=note,
+            who=Who(cluster.name, USER, name, cluster.scheduler.now_ms) if name else None,
+        )
+
+    return endpoint

@@ -24,6 +24,7 @@ from paxos_twisted.lab.simulator.cluster import Cluster
 from paxos_twisted.lab.simulator.invariants import Violation
 from paxos_twisted.lab.simulator.node import SimNode
 from paxos_twisted.lab.simulator.story import Story
+from paxos_twisted.lab.simulator.users import dial
 from paxos_twisted.lab.world import ClusterError, Value
 from paxos_twisted.net.faults import parse_rule
 from paxos_twisted.net.reactor import Clock, Endpoint
@@ -86,7 +87,7 @@ class Simulated:
 
     def dial(self, address: Address) -> Endpoint:
         """See `World`."""
-        return self.cluster.dial(0)(address)
+        return dial(self.cluster, 0)(address)
 
     async def up(self, *nodes: NodeId) -> None:
         """See `World`."""

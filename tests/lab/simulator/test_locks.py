@@ -20,6 +20,7 @@ from paxos_twisted.apps.kv.state_machine import List, Page
 from paxos_twisted.lab.simulator.applications import Workload
 from paxos_twisted.lab.simulator.cluster import Cluster
 from paxos_twisted.lab.simulator.subjects import SUBJECTS
+from paxos_twisted.lab.simulator.users import dial
 
 pytestmark = pytest.mark.simulation
 
@@ -55,7 +56,7 @@ class Job:
             application="kv",
             rng=self.rng,
             now_ns=cluster.clock.now_ns,
-            endpoint=cluster.dial(program),
+            endpoint=dial(cluster, program),
         )
         return Asking(pool, cluster.clock, Names(None, NamesOf("", "kv")), SILENCE_S)
 

@@ -11,9 +11,9 @@ from paxos_twisted.core.epaxos import interference
 from paxos_twisted.core.multipaxos.leading import Leading
 from paxos_twisted.core.replicated import ReplicatedState
 from paxos_twisted.core.standing import Standing, standing_in
-from paxos_twisted.lab.simulator import cluster as whole
-from paxos_twisted.lab.simulator import node as simulated
+from paxos_twisted.lab.simulator import epochs, membership
 from paxos_twisted.lab.simulator.disk import SimDisk
+from paxos_twisted.lab.simulator.epochs import SimEpochs
 from paxos_twisted.lab.simulator.mutation import mutant
 from paxos_twisted.lab.simulator.node import SimNode
 from paxos_twisted.replica import participation
@@ -24,6 +24,12 @@ from paxos_twisted.storage.truncation import Prefix
 from paxos_twisted.types import Slot
 
 
+@mutant(
+    "epaxos-behind-a-seal",
+    "With EPaxos nothing is executed behind a seal.",
+    scenario="members-change-epaxos",
+    engine="epaxos",
+)
 @mutant(
     "behind-a-seal",
     "Whatever is decided behind a seal is void.",
@@ -41,16 +47,6 @@ def _behind_a_seal(put: Any) -> None:
         self.driver, driver.state.seal = driver, None  # it goes on until the next log is there
 
     put(SimNode, "on_sealed", mutated)
-
-
-@mutant(
-    "epaxos-behind-a-seal",
-    "With EPaxos nothing is executed behind a seal.",
-    scenario="members-change-epaxos",
-    engine="epaxos",
-)
-def _epaxos_behind_a_seal(put: Any) -> None:
-    _behind_a_seal(put)
 
 
 @mutant(
@@ -115,16 +111,16 @@ def _new_set_seals(put: Any) -> None:
 )
 def _learner_votes(put: Any) -> None:
     """A node with an empty disk fetches the state. Here it takes part as soon as it has that, and the others let it."""
-    learn = SimNode._learn
+    learn = SimEpochs._learn
 
-    def mutated(self: SimNode, driver: Driver) -> bool:
+    def mutated(self: SimEpochs, driver: Driver) -> bool:
         has_followed = learn(self, driver)
         if self.learner is not None and (state := self.learner._state) is not None:
             founders = max(machine.disk.standing().founders for machine in self._cluster.nodes.values())
             self._later(0, self._fetched, Standing(founders=founders, is_member=True), first_state(state))
         return has_followed
 
-    put(SimNode, "_learn", mutated)
+    put(SimEpochs, "_learn", mutated)
     put(participation, "what_is_missing", lambda seen, peer: "")
 
 
@@ -136,7 +132,7 @@ def _learner_votes(put: Any) -> None:
 )
 def _members_not_kept(put: Any) -> None:
     """Five members become three. Here a node that starts takes the members from its configuration."""
-    put(simulated, "standing_in", lambda *given: msgspec.structs.replace(standing_in(*given), seats=()))
+    put(epochs, "standing_in", lambda *given: msgspec.structs.replace(standing_in(*given), seats=()))
 
 
 @mutant(
@@ -162,22 +158,18 @@ def _epaxos_old_index_stays(put: Any) -> None:
 
 
 @mutant(
-    "epaxos-epochs-mixed",
-    "With EPaxos, too, nodes of different epochs refuse each other.",
-    60,
-    scenario="members-change-epaxos",
-    engine="epaxos",
-)
-def _epaxos_epochs_mixed(put: Any) -> None:
-    _epochs_mixed(put)
-
-
-@mutant(
     "epochs-mixed",
     "Nodes of different epochs refuse each other.",
     60,
     scenario="members-change-multipaxos",
     harm="Nodes that are still in the old epoch take a healthy node for one with an old disk, and shut it out.",
+)
+@mutant(
+    "epaxos-epochs-mixed",
+    "With EPaxos, too, nodes of different epochs refuse each other.",
+    60,
+    scenario="members-change-epaxos",
+    engine="epaxos",
 )
 def _epochs_mixed(put: Any) -> None:
     """Each change of members begins a new epoch. Here nodes of different epochs speak with each other."""
@@ -202,7 +194,7 @@ def _counts_as_before(put: Any, role: Callable[[Any], Any]) -> None:
     def mutated(self: SimNode, *given: Any) -> Any:
         state, engine = restore(self, *given)
         if self.epoch:
-            role(engine).quorum_size = self._cluster.epochs[self.epoch - 1].quorum_size
+            role(engine).quorum_size = self._cluster.membership.epochs[self.epoch - 1].quorum_size
         return state, engine
 
     put(SimNode, "_restore", mutated)
@@ -244,17 +236,13 @@ def _election_counts_old_members(put: Any) -> None:
     _counts_as_before(put, lambda engine: engine.leading.sticky)
 
 
-def _keeps_old_records(put: Any) -> None:
-    """A bridge leaves the records of the epoch before where they are."""
-    cross = Planner._cross
-    put(Planner, "_cross", lambda self, transaction, bridge, seq: cross(self, transaction, bridge, 0))
-    put(Prefix, "clear", lambda self, last: None)
-
-
 def _without_bridges(put: Any) -> None:
-    put(simulated, "cross", lambda driver, standing: None)
+    put(epochs, "cross", lambda driver, standing: None)
 
 
+@mutant(
+    "epaxos-old-votes-stay", "An epoch begins without instances.", scenario="lost-disk-replaced-epaxos", engine="epaxos"
+)
 @mutant(
     "old-votes-stay",
     "An epoch begins without votes.",
@@ -263,14 +251,9 @@ def _without_bridges(put: Any) -> None:
 )
 def _old_votes_stay(put: Any) -> None:
     """Each change of members begins a new epoch, with a new log. Here nodes keep the votes of the old one."""
-    _keeps_old_records(put)
-
-
-@mutant(
-    "epaxos-old-votes-stay", "An epoch begins without instances.", scenario="lost-disk-replaced-epaxos", engine="epaxos"
-)
-def _epaxos_old_votes_stay(put: Any) -> None:
-    _keeps_old_records(put)
+    cross = Planner._cross
+    put(Planner, "_cross", lambda self, transaction, bridge, seq: cross(self, transaction, bridge, 0))
+    put(Prefix, "clear", lambda self, last: None)
 
 
 @mutant(
@@ -322,7 +305,7 @@ def _first_round_again(put: Any) -> None:
     def mutated(self: SimNode, what: str = "starts", *, goes_on: bool = False) -> bool:
         has_started = start(self, what, goes_on=goes_on)
         if self.engine is not None and self.epoch and not goes_on:
-            self.engine.begin_under(self._cluster.seals[self.epoch - 1].leader)
+            self.engine.begin_under(self._cluster.membership.seals[self.epoch - 1].leader)
         return has_started
 
     put(SimNode, "start", mutated)
@@ -348,7 +331,7 @@ def _sessions_end_with_epoch(put: Any) -> None:
 )
 def _leaves_at_once(put: Any) -> None:
     """New members get the state from the old ones. Here those are erased as soon as the change is decided."""
-    put(whole, "has_taken_over", lambda members, arrived: True)
+    put(membership, "has_taken_over", lambda members, arrived: True)
 
 
 @mutant(
@@ -377,16 +360,16 @@ def _leaver_keeps_nothing(put: Any) -> None:
 def _id_is_enough(put: Any) -> None:
     """A change of members, a seal, names each member's disk. Here any disk will do, if the node has the right
     number."""
-    look = SimNode._look_for_epoch
+    look = SimEpochs.look
 
-    def mutated(self: SimNode) -> None:
-        other = self._cluster.ahead_of(self)
-        if self.driver is not None and other is not None:
+    def mutated(self: SimEpochs) -> None:
+        machine, other = self._machine, self._ahead()
+        if machine.driver is not None and other is not None:
             named = {seat.node: seat.identity for seat in other.seats}
-            self.driver.participation.identity = named.get(self.node, "")
+            machine.driver.participation.identity = named.get(machine.node, "")
         look(self)
 
-    put(SimNode, "_look_for_epoch", mutated)
+    put(SimEpochs, "look", mutated)
 
 
 @mutant(
@@ -401,7 +384,7 @@ def _removed_node_stays(put: Any) -> None:
     def mutated(*given: Any) -> Standing:
         return msgspec.structs.replace(standing_in(*given), is_member=True, forgotten="")
 
-    put(simulated, "standing_in", mutated)
+    put(epochs, "standing_in", mutated)
 
 
 @mutant(
@@ -412,7 +395,7 @@ def _removed_node_stays(put: Any) -> None:
 )
 def _newer_epoch_ignored(put: Any) -> None:
     """Each change of members, a seal, begins a new epoch. Here a node that was down meanwhile never asks about it."""
-    put(SimNode, "_look_for_epoch", lambda self: None)
+    put(SimEpochs, "look", lambda self: None)
 
 
 @mutant(
@@ -451,5 +434,5 @@ def _old_version_goes_on(put: Any) -> None:
             self.disk.image.format = min(self.disk.format_no, self.version)
         return start(self, *given, **named)
 
-    put(SimNode, "_knows", lambda self, format_no: True)
+    put(SimEpochs, "_knows", lambda self, format_no: True)
     put(SimNode, "start", starting)

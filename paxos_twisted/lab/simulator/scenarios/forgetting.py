@@ -130,8 +130,8 @@ def lost_after_change(stage: Stage) -> None:
     all the same, and let in with the next change."""
     cluster = stage.make(5)
     cluster.add_clients(3, LOAD)
-    cluster.set_members(cluster.ids)
-    cluster.run_until(lambda: len(cluster.epochs) == 2, 10_000, "epoch 1 begins")
+    cluster.operator.set_members(cluster.ids)
+    cluster.run_until(lambda: cluster.membership.epoch == 1, 10_000, "epoch 1 begins")
     stage.progress(cluster, 10)
     lost = stage.rng.sample(cluster.ids, 2)
     for node in lost:
@@ -141,6 +141,6 @@ def lost_after_change(stage: Stage) -> None:
         lambda: all(cluster.nodes[node].rejections for node in lost), 3000, "both hear that they may not take part"
     )
     stage.progress(cluster, 10)
-    cluster.set_members(cluster.ids)
+    cluster.operator.set_members(cluster.ids)
     cluster.run_until(lambda: not cluster.banned, 10_000, "they are let in")
     cluster.finish()

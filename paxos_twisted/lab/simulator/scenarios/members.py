@@ -6,6 +6,7 @@ from paxos_twisted.core.command import Seat
 from paxos_twisted.formats import NEWEST
 from paxos_twisted.lab.simulator.applications import NEXT
 from paxos_twisted.lab.simulator.cluster import Cluster
+from paxos_twisted.lab.simulator.ending import heal
 from paxos_twisted.lab.simulator.nemesis import Mix, Nemesis
 from paxos_twisted.lab.simulator.scenario import LOAD, PIPELINED, Stage, scenario
 from paxos_twisted.lab.simulator.subjects.multipaxos import evidence
@@ -16,8 +17,8 @@ def until_in_epoch(cluster: Cluster, epoch: int) -> None:
     """All its members that run have got there."""
     cluster.run_until(
         lambda: (
-            len(cluster.seals) >= epoch
-            and all(cluster.nodes[seat.node].epoch == epoch for seat in cluster.seals[epoch - 1].members)
+            cluster.membership.epoch >= epoch
+            and all(cluster.nodes[seat.node].epoch == epoch for seat in cluster.membership.seals[epoch - 1].members)
         ),
         2 * cluster.liveness_ms(),
         f"all are in epoch {epoch}",
@@ -33,7 +34,7 @@ def a_lost_disk_is_replaced(stage: Stage) -> None:
         cluster.lose_disk(node)
         cluster.restart(node)
         stage.progress(cluster, 5)
-        cluster.set_members(cluster.ids)
+        cluster.operator.set_members(cluster.ids)
         until_in_epoch(cluster, epoch)
         stage.check(node in cluster.live(), f"node {node} belongs to the cluster again")
     cluster.finish()
@@ -50,10 +51,11 @@ def a_learner_joins(stage: Stage) -> None:
     for _ in range(2):
         stage.progress(cluster, 15)
         cluster.run(200)
-    stage.check(machine.learner is not None and machine.learner.status.is_caught_up, "the learner has caught up")
-    cluster.set_members(cluster.ids)
+    learner = machine.epochs.learner
+    stage.check(learner is not None and learner.status.is_caught_up, "the learner has caught up")
+    cluster.operator.set_members(cluster.ids)
     until_in_epoch(cluster, 1)
-    stage.check(machine.seals_learned == 1, "the learner has not fetched the state again")
+    stage.check(machine.epochs.seals_learned == 1, "the learner has not fetched the state again")
     cluster.finish()
 
 
@@ -69,7 +71,7 @@ def two_operators(stage: Stage) -> None:
     until_in_epoch(cluster, 1)
     stage.progress(cluster, 10)
     cluster.finish()
-    stage.check(len(cluster.seals) == 1, "the members have changed once")
+    stage.check(cluster.membership.epoch == 1, "the members have changed once")
 
 
 def members_change_under_faults(stage: Stage) -> None:
@@ -81,7 +83,7 @@ def members_change_under_faults(stage: Stage) -> None:
     Nemesis(cluster, Mix(**mix), cluster.stream("nemesis"), 150, cluster.scheduler.now_ms + 2500)
     cluster.run(2500)
     cluster.finish(2 * cluster.liveness_ms())
-    stage.tell(f"the members have changed {len(cluster.seals)} times")
+    stage.tell(f"the members have changed {cluster.membership.epoch} times")
 
 
 def leavers_are_erased(stage: Stage) -> None:
@@ -92,10 +94,12 @@ def leavers_are_erased(stage: Stage) -> None:
     stage.progress(cluster, 5)
     cluster.isolate(stays)
     stage.progress(cluster, 10)
-    cluster.set_members([stays])
-    cluster.run_until(lambda: bool(cluster.seals), cluster.liveness_ms(), "the change is decided")
+    cluster.operator.set_members([stays])
+    cluster.run_until(lambda: bool(cluster.membership.seals), cluster.liveness_ms(), "the change is decided")
     cluster.scheduler.after(300, lambda: cluster.rejoin(stays))
-    cluster.run_until(lambda: not cluster.is_changing(), cluster.liveness_ms(), "the operator is told that it is done")
+    cluster.run_until(
+        lambda: not cluster.membership.is_changing(), cluster.liveness_ms(), "the operator is told that it is done"
+    )
     for node in leavers:
         cluster.lose_disk(node)
     cluster.run(300)
@@ -110,12 +114,12 @@ def versions_change_under_faults(stage: Stage) -> None:
     mix = dict.fromkeys(Mix.__struct_fields__, 0.0) | {"versions": 4.0, "kill": 1.0, "power": 1.0, "partition": 1.0}
     Nemesis(cluster, Mix(**mix), cluster.stream("nemesis"), 150, cluster.scheduler.now_ms + 1000)
     cluster.run(1000)
-    cluster.heal()
+    heal(cluster)
     for node in cluster.ids:
-        cluster.change_version(node, NEXT)
-    cluster.set_members(cluster.ids, NEXT)
+        cluster.operator.change_version(node, NEXT)
+    cluster.operator.set_members(cluster.ids, NEXT)
     for version in NEWEST, NEXT:
-        cluster.change_version(cluster.ids[1], version)
+        cluster.operator.change_version(cluster.ids[1], version)
         cluster.run(500)
     cluster.run_until(
         lambda: all(cluster.disk(node).format_no == NEXT for node in cluster.ids),
@@ -134,7 +138,9 @@ def a_life(stage: Stage) -> None:
     nemesis = Nemesis(cluster, Mix(members=6.0, versions=6.0, backups=6.0), cluster.stream("nemesis"), 120, until_ms)
     cluster.run(3000)
     cluster.finish(2 * cluster.liveness_ms())
-    stage.tell(f"the members have changed {len(cluster.seals)} times, and {nemesis.restored} backups were restored")
+    stage.tell(
+        f"the members have changed {cluster.membership.epoch} times, and {nemesis.restored} backups were restored"
+    )
 
 
 @scenario(32, "shrink-and-grow", "AGR, DUR, LIV")
@@ -145,7 +151,7 @@ def shrink_and_grow(stage: Stage) -> None:
     for epoch, size in enumerate((3, 5), 1):
         stage.progress(cluster, 10)
         members = stage.rng.sample(cluster.ids, size)
-        cluster.set_members(sorted(members))
+        cluster.operator.set_members(sorted(members))
         until_in_epoch(cluster, epoch)
         stage.progress(cluster, 10)
         for node in members:
@@ -164,12 +170,13 @@ def first_leader_falls(stage: Stage) -> None:
     cluster = stage.make(3)
     cluster.add_clients(3, PIPELINED)
     stage.progress(cluster, 10)
-    cluster.set_members(cluster.ids)
+    cluster.operator.set_members(cluster.ids)
+    seals = cluster.membership.seals
     cluster.run_until(
-        lambda: bool(cluster.seals and evidence(cluster).proposed), cluster.liveness_ms(), "the next epoch has a leader"
+        lambda: bool(seals and evidence(cluster).proposed), cluster.liveness_ms(), "the next epoch has a leader"
     )
-    cluster.cut_power(cluster.seals[0].leader)
-    cluster.restart(cluster.seals[0].leader)
+    cluster.cut_power(seals[0].leader)
+    cluster.restart(seals[0].leader)
     stage.progress(cluster, 10)
     cluster.finish()
 
@@ -179,7 +186,7 @@ def same_id_other_disk(stage: Stage) -> None:
     """A node that has voted in the new epoch comes back with an empty disk. The seal names its id, not this disk."""
     cluster = stage.make(3)
     cluster.add_clients(3, PIPELINED)
-    cluster.set_members(cluster.ids)
+    cluster.operator.set_members(cluster.ids)
     until_in_epoch(cluster, 1)
     stage.progress(cluster, 15)
     node = stage.rng.choice(cluster.ids)

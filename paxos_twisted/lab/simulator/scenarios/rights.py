@@ -16,13 +16,13 @@ def rights_change(stage: Stage) -> None:
     rng, end_ms = stage.rng, cluster.scheduler.now_ms + 2500
     cluster.add_clients(1, PIPELINED)
     for name in NAMES:
-        cluster.change_users("set", name, ("all",))
+        cluster.operator.change_users("set", name, ("all",))
         cluster.add_clients(1, PIPELINED, start_ms=50, name=name)
 
     def change() -> None:
         if cluster.scheduler.now_ms < end_ms:
             kind = rng.choice(("set", "set", "set", "remove", "log-out"))
-            cluster.change_users(kind, rng.choice(NAMES), tuple(rng.sample(RIGHTS, rng.randrange(3))))
+            cluster.operator.change_users(kind, rng.choice(NAMES), tuple(rng.sample(RIGHTS, rng.randrange(3))))
             cluster.scheduler.after(rng.randrange(10, 150), change)
 
     change()
@@ -40,10 +40,10 @@ def room_runs_out(stage: Stage) -> None:
     cluster = stage.make(3, snapshot_every=30)
     habits = replace(PIPELINED, accounts=200, transfer_share=0.3)
     for name in NAMES:
-        cluster.change_users("set", name, ("all",))
+        cluster.operator.change_users("set", name, ("all",))
     cluster.run(500)
     for name in NAMES:
-        cluster.change_users("limit", name, bytes_max=stage.rng.randrange(300, 1500))
+        cluster.operator.change_users("limit", name, bytes_max=stage.rng.randrange(300, 1500))
         cluster.add_clients(2, habits, name=name)
     mix = dict.fromkeys(Mix.__struct_fields__, 0.0) | {"kill": 2.0, "partition": 1.0, "freeze": 1.0}
     Nemesis(cluster, Mix(**mix), cluster.stream("nemesis"), 400, cluster.scheduler.now_ms + 1000)
