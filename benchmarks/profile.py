@@ -55,6 +55,8 @@ PLACES: Final = (
     ("wire/frames.py", "frames"),
     ("replica/driver.py", "driver"),
     ("replica/inputs.py", "driver"),
+    ("replica/reception.py", "driver"),
+    ("replica/applier.py", "driver"),
     ("node/service.py", "ticks and hand-overs between threads"),
     ("observe/notify.py", "ticks and hand-overs between threads"),
     ("net/turn.py", "reactor: poll, receive, timers"),

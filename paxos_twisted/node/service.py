@@ -388,7 +388,7 @@ class NodeService(MultiService):
         self.turn.soon()  # also between two epochs: requests are held for a moment only
         if self.parts is not None:
             self.parts.clients.reassure()
-            self._tell_of_room(self.parts.driver.has_room)
+            self._tell_of_room(self.parts.driver.reports.has_room)
         self.live.on_tick()
 
     def _tell_of_room(self, has_room: bool) -> None:

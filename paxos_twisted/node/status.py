@@ -93,7 +93,7 @@ def status(
         "ready": why_not is None,
         "not_ready": why_not or "",
         "disk": {
-            "state": driver.disk_state.value if driver.has_room else "full",
+            "state": driver.disk_state.value if driver.reports.has_room else "full",
             "write_no": driver.writes.last_no,
             "durable_write_no": driver.writes.durable_no,
             "bytes": store.metrics.size_bytes + store.metrics.wal_bytes,

@@ -20,7 +20,8 @@ from paxos_twisted.core.records import Record, SnapshotPiece, SnapshotTaken, Vot
 from paxos_twisted.core.replicated import ReplicatedState
 from paxos_twisted.limits import DISK_RESERVE_BYTES, LIMITS, ORDERS_ROOM_BYTES, Limits
 from paxos_twisted.replica import intake as intake_module
-from paxos_twisted.replica.driver import RETRY_AFTER_MS, TICK_MS, Driver
+from paxos_twisted.replica.driver import TICK_MS, Driver
+from paxos_twisted.replica.reception import RETRY_AFTER_MS
 from paxos_twisted.types import ClientId, NodeId, Slot
 from paxos_twisted.wire.client import Answer, Answers, NoLeader, Redirect, Refused, Reply, Unknown, reply_to
 
@@ -634,7 +635,7 @@ def test_whatever_fails_behind_an_operation_clients_are_answered() -> None:
     def broken_log(slot: int, commands: Any) -> None:
         raise KeyError(slot)
 
-    driver._feeds, driver.on_applied = BrokenFeeds(), broken_log
+    driver.applier.feeds, driver.on_applied = BrokenFeeds(), broken_log
     driver.on_request(*command(1))
     cluster.settle()
     assert [reply.result.balance for reply in world.replies if isinstance(reply, Answer)] == [10]
@@ -669,7 +670,7 @@ def test_an_operation_that_cannot_be_stamped_is_refused_and_not_proposed() -> No
     def stamp(command: Command[Any]) -> Any:
         raise ValueError("no time")
 
-    driver._stamp = stamp
+    driver.reception._stamp = stamp
     driver.on_request(*command(1))
     assert [reply.reason for reply in world.replies if isinstance(reply, Refused)] == ["failed"]
     assert driver.engine.waiting == 0
@@ -680,7 +681,7 @@ def test_an_application_that_cannot_say_what_grows_gets_no_room_of_the_last(monk
     for each in cluster.worlds.values():
         each.room_bytes = ORDERS_ROOM_BYTES
     cluster.run(1000)
-    assert not driver.may_grow
+    assert not driver.reports.may_grow
 
     def grows(self: Bank, op: BankOp) -> bool:
         raise ValueError("a mistake")

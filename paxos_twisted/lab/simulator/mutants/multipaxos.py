@@ -25,8 +25,8 @@ from paxos_twisted.core.sessions import Sessions
 from paxos_twisted.lab.simulator.mutation import mutant
 from paxos_twisted.limits import ROUND_STRIDE
 from paxos_twisted.replica.agreed_time import AgreedTime
-from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.laggards import Laggards
+from paxos_twisted.replica.reception import Reception
 from paxos_twisted.types import NO_ROUND, NodeId, Slot
 from paxos_twisted.wire.client import Answer
 
@@ -473,14 +473,14 @@ def _install_lowers_round(put: Any) -> None:
 def _deposed_answers_from_queue(put: Any) -> None:
     """Here a node that cannot get a command decided answers the client all the same."""
 
-    def mutated(self: Driver, returned: Returned) -> None:
-        commands = self.state.decoder.decode(array_of(returned.batch.body, returned.batch.count))
+    def mutated(self: Reception, returned: Returned) -> None:
+        commands = self._driver.state.decoder.decode(array_of(returned.batch.body, returned.batch.count))
         for command in commands:
             if isinstance(command, Command):
                 result = BankResult(command.op.account, 0)
-                self.clients.reply(command.client, Answer(command.client, command.seq, result))
+                self._driver.clients.reply(command.client, Answer(command.client, command.seq, result))
 
-    put(Driver, "_hand_back", mutated)
+    put(Reception, "hand_back", mutated)
 
 
 @mutant(
@@ -491,12 +491,12 @@ def _deposed_answers_from_queue(put: Any) -> None:
 def _proposed_called_refused(put: Any) -> None:
     """Here a leader that is replaced tells clients that their commands have failed, although they may still be
     decided."""
-    hand_back = Driver._hand_back
+    hand_back = Reception.hand_back
 
-    def mutated(self: Driver, returned: Returned) -> None:
+    def mutated(self: Reception, returned: Returned) -> None:
         hand_back(self, msgspec.structs.replace(returned, proposed=False))
 
-    put(Driver, "_hand_back", mutated)
+    put(Reception, "hand_back", mutated)
 
 
 @mutant(
