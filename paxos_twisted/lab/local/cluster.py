@@ -50,7 +50,9 @@ READY_S: Final = 30.0
 STOP_S: Final = 10.0
 """A clean stop takes a fraction of a second; then the process is killed."""
 
-POLL_S: Final = 0.02
+POLL_S: Final = 0.05
+"""Between two looks. One look at three nodes costs some 20 ms of processor time, mostly for TLS."""
+
 LOG_LINES_SHOWN: Final = 8
 
 OPEN_PAGES: Final = "pages: open  # browsers and curl may look. Remove this before other machines reach the nodes\n"
