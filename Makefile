@@ -62,7 +62,7 @@ demo: $(READY) ## three nodes, a client, and the leader killed in the middle: wa
 # Tests of clusters mostly wait, so there is one worker more than processors. pytest stands last, so that its closing
 # lines end the output: what was skipped and why (-ra), then the counts.
 test: lint ## lint, types, unit, integration and simulation tests (14 minutes)
-	@$(BIN)/pytest -n $$(($$(nproc) + 1)) --dist loadgroup --durations 10 --ignore tests/playbooks
+	@$(BIN)/pytest -n $$(($$(nproc) + 1)) --dist loadfile --no-loadscope-reorder --durations 10 --ignore tests/playbooks
 
 test-lab: $(VENV)/.lab ## check the playbooks, and run them on virtual machines if root and packages are there (20 minutes)
 	@$(BIN)/pytest --durations 10 tests/playbooks

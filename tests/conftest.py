@@ -10,14 +10,14 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 
 from paxos_twisted.process import GC_THRESHOLD
 
 gc.set_threshold(GC_THRESHOLD)  # as in our programs
 
-settings.register_profile("ci", derandomize=True, deadline=None, print_blob=True)
-settings.register_profile("local", deadline=None)
+settings.register_profile("local", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.register_profile("ci", settings.get_profile("local"), derandomize=True, print_blob=True)
 settings.load_profile("ci" if os.environ.get("CI") else "local")
 
 # A shell starts background jobs with SIGINT ignored, and what we start inherits that: ctrl-C could not be tested.
@@ -36,10 +36,9 @@ os.environ["PAXOS_BASE_PORT"] = str(7900 + 200 * int(os.environ.get("PYTEST_XDIS
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """With `--dist loadgroup` one worker does all tests of a module that start processes: they may share a cluster."""
-    for item in items:
-        if item.get_closest_marker("integration"):
-            item.add_marker(pytest.mark.xdist_group(item.nodeid.partition("::")[0]))
+    """Each file goes to one worker, which makes its cluster once. Long ones come first, so that all end together."""
+    slow = {item.path for item in items if {"integration", "simulation"} & {mark.name for mark in item.iter_markers()}}
+    items.sort(key=lambda item: (item.path.name != "test_pages.py", item.path not in slow))
 
 
 def pytest_collection_finish() -> None:

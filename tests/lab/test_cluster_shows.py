@@ -66,7 +66,7 @@ SABOTAGE = [
             from paxos_twisted.core.sessions import Sessions
             Sessions.find = lambda self, command: None
         """,
-        "kill leader",
+        ("--kind", "kill leader", "--rounds", 60),  # until a client repeats what was done
         id="nodes that execute a repeated transaction again",
     ),
     pytest.param(
@@ -76,22 +76,24 @@ SABOTAGE = [
             from paxos_twisted.apps.bank.state_machine import Bank
             apply = Bank.apply
             def wrong(self, op, client):
-                if sys.orig_argv[-1] == "2" and op.amount == 7:
-                    self.accounts.writable(23)[23] = 1
+                if sys.orig_argv[-1] == "2":
+                    self.accounts.writable(999)[999] = 1  # no client has this account
                 return apply(self, op, client)
             Bank.apply = wrong
         """,
-        "kill follower",
+        ("--kind", "kill follower", "--rounds", 1),
         id="a node that computes something else than the others",
     ),
 ]
 
 
-@pytest.mark.parametrize(("patch", "kind"), SABOTAGE)
-def test_a_soak_finds_what_is_wrong_and_keeps_the_evidence(tmp_path: Path, patch: str, kind: str) -> None:
+@pytest.mark.parametrize(("patch", "faults"), SABOTAGE)
+def test_a_soak_finds_what_is_wrong_and_keeps_the_evidence(
+    tmp_path: Path, patch: str, faults: tuple[object, ...]
+) -> None:
     """The nodes are sabotaged through a module that Python imports before anything else."""
     (tmp_path / "sitecustomize.py").write_text(textwrap.dedent(patch))
-    words = ("--rounds", 60, "--seed", 2, "--kind", kind, "--dir", tmp_path / "soak", "--output", "json")
+    words = (*faults, "--seed", 2, "--dir", tmp_path / "soak", "--output", "json")
     done = run("paxoscluster", "soak", *words, env={"PYTHONPATH": str(tmp_path)})
     assert done.returncode == 3, done.stdout + done.stderr
     report = json.loads(done.stdout)

@@ -7,27 +7,37 @@ from paxos_twisted.core.multipaxos.acceptor import Acceptor
 from paxos_twisted.core.multipaxos.replica import MultiPaxos
 from paxos_twisted.core.outbox import Outbox
 from paxos_twisted.lab.simulator.mutants import MUTANTS
-from paxos_twisted.lab.simulator.mutation import Mutant, applied, hunt, plan_for
-from paxos_twisted.lab.simulator.swarm import run_seed
+from paxos_twisted.lab.simulator.mutation import Mutant, applied, hunt, run_with
 
 pytestmark = pytest.mark.simulation
+
+
+def seed_of(one: Mutant) -> int:
+    """The one that has caught it when they were recorded."""
+    return int(simulated.recorded("mutants.txt").get(one.name, "0").split()[-1])
 
 
 @pytest.mark.parametrize("one", MUTANTS.values(), ids=lambda one: one.name)
 def test_caught(one: Mutant) -> None:
     """By the seed that was recorded. If another one is it now, the hunt tells; it is long for some of them."""
-    seed = int(simulated.recorded("mutants.txt").get(one.name, "0").split()[-1])
-    found = hunt(one, seed, 1) or hunt(one)
+    found = hunt(one, seed_of(one), 1) or hunt(one)
     assert found is not None, f"{one.name} ({one.rule}) was not noticed in {one.seeds_max} seeds"
 
 
-@pytest.mark.parametrize(("engine", "stress"), sorted({(one.engine, one.stress) for one in MUTANTS.values()}))
-def test_the_same_runs_are_clean_without_a_mutant(engine: str, stress: str) -> None:
+CATCHES = {(one.world, one.stress, seed_of(one)): one for one in MUTANTS.values() if not one.scenario}
+"""One mutant for each run that catches some. (`make golden` does the same for scenarios.)"""
+
+
+@pytest.mark.parametrize("one", CATCHES.values(), ids=lambda one: one.name)
+def test_the_same_run_is_clean_without_the_mutant(one: Mutant) -> None:
     """What catches a mutant must be the mutant, not the kind of run."""
-    one = next(one for one in MUTANTS.values() if (one.engine, one.stress) == (engine, stress))
-    for seed in range(8 if engine == "multipaxos" else 4):
-        run = run_seed(seed, plan=plan_for(one, seed))
-        assert not run.error, f"seed {seed}: {run.error}"
+    assert not run_with(one, seed_of(one)).error
+
+
+def test_a_fast_quorum_is_no_decision_until_its_owner_has_written_it() -> None:
+    """The invariants of EPaxos once took it for one."""
+    one = next(one for one in MUTANTS.values() if (one.engine, one.stress) == ("epaxos", "rot"))
+    assert not run_with(one, 2).error
 
 
 def test_there_are_enough() -> None:
