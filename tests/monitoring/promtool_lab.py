@@ -4,6 +4,7 @@ A test changes the series of a healthy cluster, and promtool evaluates the real 
 """
 
 import json
+import os
 import shutil
 import subprocess
 from collections.abc import Mapping, Sequence
@@ -174,5 +175,6 @@ def _promtool(folder: Path, lab: Lab, **tests: list[dict[str, Any]]) -> None:
     }
     file = folder / "test.yml"  # JSON is YAML, and written ten times as fast
     file.write_text(json.dumps(content), encoding="utf-8")
-    done = subprocess.run([promtool, "test", "rules", str(file)], capture_output=True, text=True, check=False)
+    env = os.environ | {"GOGC": "400"}  # it collects its garbage less often, and takes a fifth less time
+    done = subprocess.run([promtool, "test", "rules", file], env=env, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from prometheus_client import CollectorRegistry
 from twisted.internet import reactor as global_reactor
 from twisted.internet.address import IPv4Address
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, fail
 from twisted.internet.error import ConnectionDone
 from twisted.internet.protocol import Factory
 from twisted.internet.task import Clock
@@ -217,9 +217,8 @@ def test_status_that_comes_too_late_is_dropped(node: Node, failures: list[str]) 
 
 @pytest.mark.parametrize("is_late", [False, True], ids=["at once", "later"])
 def test_failing_page_is_a_500_and_is_logged(node: Node, failures: list[str], is_late: bool) -> None:
-    later: Deferred[object] = Deferred()
-    later.errback(Failure(RuntimeError("a bug in it")))
-    node.status = later if is_late else RuntimeError("a bug in it")
+    error = RuntimeError("a bug in it")
+    node.status = fail(error) if is_late else error  # one that nobody takes would be logged in some later test
     got = node.ask("GET", "/status")
     assert got[::2] == (500, "the node could not make this page; its log says why\n")
     assert failures == ["a bug in it"]
