@@ -5,6 +5,7 @@ import secrets
 import sys
 from collections.abc import Callable
 from functools import partial
+from itertools import count, islice
 from pathlib import Path
 from string import ascii_uppercase
 from typing import Any, NoReturn
@@ -110,7 +111,9 @@ def cli(context: click.Context, own: Path | None) -> None:
 
 def _try_own(own: Path, mutant: Mutant) -> NoReturn:
     """Simulate clusters with roles of somebody's own until something goes wrong, and show it."""
-    found = hunt(mutant, seeds_max=OWN_SEEDS)
+    # A hunt leaves out the life of a cluster, and `replay` does not: only without one do both run the same.
+    seeds = islice((seed for seed in count() if not draw_plan(seed).has_life), OWN_SEEDS)
+    found = next(filter(None, (hunt(mutant, seed, 1) for seed in seeds)), None)
     if found is None:
         click.echo(f"{OWN_SEEDS} clusters have run with {own}, and every invariant held.")
         sys.exit(0)
