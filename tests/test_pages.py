@@ -4,7 +4,6 @@ A `console` block is what one types at a prompt. What runs there until ctrl-C is
 An `sh` block is a script, and a `python` block that begins with `# NAME.py` is that file. The few blocks that cannot
 run in a test stand behind a comment that readers do not see, `<!-- not run: WHY -->`; where it is a page's first line,
 it speaks of the whole page. A comment `<!-- answer: TEXT -->` says what one answers when a program asks.
-What a page repeats (`--times`, `--rounds`, `--seeds`) is done only once here: other tests are about that.
 
 They run where nothing else is installed than the wheel and what it requires; programs that use the client library, with
 that alone. Only who has made the whole project, as README asks, has its tools, too: so pages about these say so.
@@ -94,7 +93,6 @@ def script(block: Block) -> str:
 
 def typed(command: str) -> str:
     """One command that is typed at a prompt."""
-    command = re.sub(r"(--times|--rounds|--seeds) \d+", r"\1 1", command)
     if command.startswith("prometheus") and not shutil.which("prometheus"):
         return ""
     for pattern, words in UNTIL_CTRL_C.items():
