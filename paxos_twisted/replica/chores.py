@@ -20,6 +20,7 @@ class Chores:
         self._driver = driver
         self._due = time.due if time is not None and time.has_deadlines else None
         self._barrier_ms: int | None = None
+        self._generation = 0  # in which that time was set
 
     def propose_due(self, now_ms: int) -> None:
         """What the application wants to happen by now."""
@@ -39,7 +40,8 @@ class Chores:
         if wanted is None:
             self._barrier_ms = None
             return
-        if self._barrier_ms is None:
+        if self._barrier_ms is None or self._generation != driver.state.birth:  # one barrier may not be enough
+            self._generation = driver.state.birth
             nodes = sorted(driver.addresses)
             rank = (nodes.index(driver.node) - driver.state.birth) % len(nodes)
             self._barrier_ms = now_ms + rank * BARRIER_STEP_MS
