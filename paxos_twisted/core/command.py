@@ -70,7 +70,7 @@ class Barrier(msgspec.Struct, array_like=True, tag=0, frozen=True, gc=False, for
     """Sessions that have been silent since before this generation expire."""
 
 
-BARRIER = msgspec.msgpack.encode(Barrier())[:2]
+BARRIER_HEAD = msgspec.msgpack.encode(Barrier())[:2]
 """What its bytes begin with."""
 
 

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from paxos_twisted.core.command import BARRIER
+from paxos_twisted.core.command import BARRIER_HEAD
 from paxos_twisted.core.engine import Batch, Returned
 from paxos_twisted.core.epaxos.choice import Choice
 from paxos_twisted.core.epaxos.instance import Instance
@@ -207,7 +207,7 @@ class Owner:
     def propose_again(self, instance: Instance) -> None:
         """Our instance has become a no-op: its commands go into a new one, with the same client and seq. [rule 71]"""
         was_begun = self.free(instance.slot)
-        if instance.body and instance.body[:2] != BARRIER and was_begun:
+        if instance.body and instance.body[:2] != BARRIER_HEAD and was_begun:
             self.replica.counters["proposed_again"] += 1
             self.intake.add_first(Batch(instance.body, instance.count))
             self.pump()

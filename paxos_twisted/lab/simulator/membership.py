@@ -48,7 +48,8 @@ class Membership:
                     cluster.banned.add(node)
                     cluster.allowed_stops.add(node)
         elif self.seals[seal.epoch] != seal:
-            raise Violation(f"AGR: epoch {seal.epoch} ends with {seal!r}, and with {self.seals[seal.epoch]!r}")
+            one, other = ([seat.node for seat in each.members] for each in (seal, self.seals[seal.epoch]))
+            raise Violation(f"AGR: epoch {seal.epoch} ends with two different seals, for the nodes {one} and {other}")
 
     def entered(self, node: NodeId, standing: Standing, slot: Slot) -> None:
         """The disk of a node is in another epoch, and has the state after this slot."""

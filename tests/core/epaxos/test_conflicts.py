@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, WITHDRAW, Bank, BankOp, BankSeries
 from paxos_twisted.core.application import Application, Footprint
-from paxos_twisted.core.command import BARRIER, NOOP, Command, Series
+from paxos_twisted.core.command import NOOP, Barrier, Command, Series
 from paxos_twisted.core.epaxos.conflicts import ConflictIndex
 from paxos_twisted.core.epaxos.interference import EVERYTHING, NOTHING, Access, footprints_of, joined
 
@@ -46,7 +46,7 @@ def test_a_client_and_an_account_of_the_same_number_are_two_things() -> None:
 
 
 def test_a_barrier_interferes_with_everything_and_a_noop_with_nothing() -> None:
-    barrier, noop = look(BARRIER + NOOP, 2)
+    barrier, noop = look(msgspec.msgpack.encode(Barrier()) + NOOP, 2)
     assert barrier.interferes(access(BankOp(BALANCE, 1)))
     assert barrier.interferes(barrier)
     assert not noop.interferes(barrier)

@@ -21,7 +21,17 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from paxos_twisted.core.application import Application, Footprint
-from paxos_twisted.core.command import BARRIER, NOOP, WEIGH, Command, Own, Series, array_of, request_type, split_run
+from paxos_twisted.core.command import (
+    BARRIER_HEAD,
+    NOOP,
+    WEIGH,
+    Command,
+    Own,
+    Series,
+    array_of,
+    request_type,
+    split_run,
+)
 from paxos_twisted.core.detectors.failure import DELAY_GROWTH_MAX
 from paxos_twisted.core.engine import Engine
 from paxos_twisted.core.epaxos.messages import (
@@ -220,7 +230,7 @@ class EPaxosInvariants(PartialOrderInvariants):
         known = self.begun.get(where)
         if known is None:
             for raw in split_run(begun.body, begun.size):
-                if raw[:2] != BARRIER and raw != WEIGH:
+                if raw[:2] != BARRIER_HEAD and raw != WEIGH:
                     self.check_sent(raw, f"instance {where}")
             self.begun[where] = begun
         elif known != begun:
