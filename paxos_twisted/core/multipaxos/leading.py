@@ -149,9 +149,9 @@ class Leading:
             return
         if state is LinkState.LOST:
             self.sticky.link_lost = True
+            self._answer_again()
         elif self.monarch is None:
-            self._lose_leader("suspect")
-            self._campaign_if_due()
+            self._replace_leader("suspect")
 
     def on_disk(self) -> None:
         """The disk has become full, or has room again."""
@@ -180,6 +180,15 @@ class Leading:
         self.sticky.lose(replica.now_ms, replica.failure_detector.connected(), is_behind)
         self.outbox.out.events.append(LeaderChanged(NO_NODE, self.sticky.leader_rnd, cause, silent_ms))
 
+    def _replace_leader(self, cause: str) -> None:
+        self._lose_leader(cause)
+        self._answer_again()
+        self._campaign_if_due()
+
+    def _answer_again(self) -> None:
+        if (ask := self.sticky.take_refused(self.replica.now_ms)) is not None:
+            self.on_ask_follow(ask)
+
     def _campaign_if_due(self) -> None:
         replica = self.replica
         if (
@@ -205,6 +214,8 @@ class Leading:
         granted = not (busy or behind) and replica.disk is not DiskState.FULL and not replica.acceptor.silent
         if granted:
             self.sticky.make_way(replica.now_ms)
+        elif self._hears_other_than(ask.sender):
+            self.sticky.refuse(ask, replica.now_ms)
         answer = WouldFollow(replica.node, ask.campaign, granted, self.leader, replica.acceptor.rnd, replica.adu)
         self.outbox.send((ask.sender,), answer)
 
@@ -221,8 +232,7 @@ class Leading:
     def on_resign(self, resign: Resign) -> None:
         """A leader has stepped down."""
         if self.monarch is None and resign.sender == self.sticky.leader and resign.rnd >= self.sticky.leader_rnd:
-            self._lose_leader("handover")
-            self._campaign_if_due()
+            self._replace_leader("handover")
 
     def on_prepare(self, prepare: Prepare) -> None:
         """Promise, unless it is better to ignore it, which an acceptor may always do: because this node hears a working

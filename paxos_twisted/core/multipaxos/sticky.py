@@ -2,7 +2,8 @@
 
 * Pre-vote: a node asks a majority whether they would follow it before any round grows, so returning, deaf or flapping
   nodes depose nobody. [Raft dissertation, 9.6]
-* Stickiness: whoever hears a working leader says no. [Raft dissertation, 4.2.3]
+* Stickiness: whoever hears a working leader says no. [Raft dissertation, 4.2.3] If it loses that leader a moment
+  later, it answers again: the other node has only noticed the loss first.
 * Quorum-connected: questions and answers must both arrive, so whoever wins is connected to a majority in both
   directions. The length of the log does not matter; phase 1 brings it. [Omni-Paxos, section 4]
 
@@ -47,6 +48,7 @@ class Sticky:
         self._next_ms = 0
         self._yields_until_ms: int | None = None  # to another's campaign; None: it has not yet, for this lost leader
         self._deadline_ms: int | None = None
+        self._refused: tuple[AskFollow, int] | None = None  # the last question that got a no, and when
 
     def is_working(self, now_ms: int, delay_ms: int) -> bool:
         """Whether this node hears its leader."""
@@ -124,6 +126,15 @@ class Sticky:
         backoff = min(RETRY_MS << min(self._failures, 10), ceiling_ms)
         self._failures += 1
         self._next_ms = now_ms + backoff + self._rng.randrange(backoff + STAGGER_MS)
+
+    def refuse(self, ask: AskFollow, now_ms: int) -> None:
+        """Another was told no, because this node hears its leader."""
+        self._refused = ask, now_ms
+
+    def take_refused(self, now_ms: int) -> AskFollow | None:
+        """The question that has just got such a no, once."""
+        refused, self._refused = self._refused, None
+        return refused[0] if refused is not None and now_ms - refused[1] <= YIELD_MS else None
 
     def postpone(self, until_ms: int) -> None:
         """Do not campaign before `until_ms`."""

@@ -6,7 +6,8 @@ import pytest
 
 from paxos_twisted.core.engine import Batch, LinkState
 from paxos_twisted.core.multipaxos import Accept, Learn, MultiPaxos, Prepare, Promise, Settings, Vote
-from paxos_twisted.core.multipaxos.messages import AskFollow, CatchUpReply, Decided, Reject, WouldFollow
+from paxos_twisted.core.multipaxos.messages import AskFollow, CatchUpReply, Decided, Reject, Resign, WouldFollow
+from paxos_twisted.core.multipaxos.sticky import YIELD_MS
 from paxos_twisted.core.records import Voted
 from paxos_twisted.limits import LIMITS, Limits
 from paxos_twisted.types import NodeId
@@ -230,3 +231,24 @@ def test_a_leader_says_once_at_the_next_tick_what_no_accept_has_said() -> None:
     assert [m for m in drain(engine) if isinstance(m, Decided)] == [Decided(LEADER, rnd, 0)]
     engine.on_tick(40)
     assert [m for m in drain(engine) if isinstance(m, Decided)] == []
+
+
+@pytest.mark.parametrize("end", [LinkState.LOST, LinkState.REFUSED, Resign(LEADER, 3003)])
+@pytest.mark.parametrize(("after_ms", "answers"), [(20, [False, True]), (YIELD_MS + 20, [False])])
+def test_who_said_no_just_before_it_lost_its_leader_says_yes_without_being_asked_again(
+    end: LinkState | Resign, after_ms: int, answers: list[bool]
+) -> None:
+    # A busy node finds the question and the end of its leader's connection at once, and reads the question first.
+    engine = replica(FOLLOWER)
+    engine.on_tick(0)
+    engine.on_message(LEADER, Accept(LEADER, 0, 3003, b"\x01", 1))
+    engine.on_message(THIRD, AskFollow(THIRD, 7, -1))
+    for now_ms in range(20, after_ms + 1, 20):
+        engine.on_tick(now_ms)
+    if isinstance(end, Resign):
+        engine.on_message(LEADER, end)
+    else:
+        engine.on_link(LEADER, end)
+    engine.on_link(LEADER, LinkState.REFUSED)
+    said = [(m.campaign, m.granted) for m in drain(engine) if isinstance(m, WouldFollow)]
+    assert said == [(7, answer) for answer in answers]
