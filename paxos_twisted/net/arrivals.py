@@ -106,11 +106,11 @@ class Arrivals:
         self._left = 0
         self._hold: tuple[Callable[[], bool], float] | None = None  # what all requests wait for, and until when
 
-    def hold(self, is_over: Callable[[], bool]) -> None:
+    def hold(self, is_over: Callable[[], bool], longest_s: float = HOLD_S) -> None:
         """Let all requests stand in line for a moment: clients that are sent away ask in circles, and then pause. They
         are taken in the first turn after that."""
         if not self.is_held:
-            self._hold = is_over, self._port.connections.clock.seconds() + HOLD_S
+            self._hold = is_over, self._port.connections.clock.seconds() + longest_s
 
     @property
     def is_held(self) -> bool:

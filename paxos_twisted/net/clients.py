@@ -12,6 +12,7 @@ from twisted.logger import Logger
 
 from paxos_twisted.core.application import Application
 from paxos_twisted.core.command import Command, Seat, Series, request_type
+from paxos_twisted.core.engine import LinkState
 from paxos_twisted.core.events import failure_text
 from paxos_twisted.core.sessions import Refusal
 from paxos_twisted.core.users import Users, user_of
@@ -60,6 +61,9 @@ WORKING: Final = msgspec.msgpack.encode(AnswerBundle(()))
 
 WORKING_S: Final = 0.25
 """This often those are told so who have waited for half of it: before a client leaves that takes 0.5 s of silence."""
+
+ELECTION_S: Final = 0.1
+"""So long at most requests wait for the next leader. Clients that ask in circles take the election's processor time."""
 
 SESSION_BYTES: Final = 400
 """What a session takes here for as long as its client is connected, roughly."""
@@ -222,6 +226,7 @@ class ClientPort:
         self.arrivals = Arrivals(self, limits)
         self.take_in = self.arrivals.take_in
         self._turn = connections.turn
+        self._lost = NO_NODE  # the last leader whose connection was lost, until it is back
         self._reassured_at = 0.0
         self._has_answered = False  # since then
         self._writes_done = 0  # until then
@@ -278,6 +283,15 @@ class ClientPort:
         if leader == NO_NODE:
             return NoLeader(client, seq, RETRY_AFTER_MS, f"node {self.local.node} knows no leader now")
         return Redirect(client, seq, leader, self.addresses[leader])
+
+    def on_link(self, node: NodeId, state: LinkState) -> None:
+        """If the connection to the leader is lost, requests wait until it is back, or another node leads."""
+        if state is LinkState.UP:
+            if node == self._lost:
+                self._lost = NO_NODE
+        elif node == self.requests.leader != self._lost:
+            self._lost = node
+            self.arrivals.hold(lambda: self.requests.leader not in (NO_NODE, self._lost), ELECTION_S)
 
     def tell_members(self, seats: Sequence[Seat]) -> None:
         """Let all clients know where the cluster is now, also those that come later."""

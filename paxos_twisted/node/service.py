@@ -420,6 +420,8 @@ class NodeService(MultiService):
 
     def _on_link(self, node: NodeId, state: LinkState) -> None:
         self.events.on_link(node, state)
+        if self.parts is not None:
+            self.parts.clients.on_link(node, state)
         self.inputs.on_link(node, state)
 
     def _call_from_thread(self, function: Callable[..., object], *arguments: Any) -> None:

@@ -14,6 +14,7 @@ from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, Bank, BankOp
 from paxos_twisted.apps.chat.state_machine import Chat
 from paxos_twisted.apps.kv.state_machine import Done, Get, KeyValueStore, KvOp, List, Put, Value
 from paxos_twisted.core.command import NOOP, Command, UserChange
+from paxos_twisted.core.engine import LinkState
 from paxos_twisted.core.sessions import Refusal
 from paxos_twisted.core.users import digest_of, session_id
 from paxos_twisted.identity import GUEST, Stranger, Who
@@ -29,7 +30,7 @@ from paxos_twisted.limits import (
 )
 from paxos_twisted.net.arrivals import BYTES_PER_LOOK, CUT_AT_ONCE
 from paxos_twisted.net.client_stream import RETRY_AFTER_MS
-from paxos_twisted.net.clients import WORKING_S
+from paxos_twisted.net.clients import ELECTION_S, WORKING_S
 from paxos_twisted.types import NO_NODE, ClientId, NodeId
 from paxos_twisted.wire.client import (
     AT_LEADER,
@@ -92,6 +93,29 @@ def test_where_to_go_is_said_on_connecting(leader: NodeId, said: Reply) -> None:
     shell.requests.leader = leader
     assert replies(shell.accept_client()) == [said]
     assert shell.metrics.client_redirects["connect"] == (leader != NO_NODE)
+
+
+@pytest.mark.parametrize("end", ["another leads", "this node leads", "the leader is back", "nobody comes"])
+def test_requests_wait_for_a_moment_when_the_connection_to_the_leader_is_lost(end: str) -> None:
+    shell = Shell()
+    shell.requests.leader = THREE
+    client = shell.accept_client()
+    shell.clients.on_link(TWO, LinkState.LOST)
+    assert not shell.clients.arrivals.is_held
+    shell.clients.on_link(THREE, LinkState.LOST)
+    client.say(encode(Command(SEVEN, 0, 1, 1, BankOp(DEPOSIT, 1, 1))))
+    for leader in THREE, NO_NODE:
+        shell.requests.leader = leader
+        shell.turn.soon()
+        shell.end_turn()
+    assert not shell.requests.taken
+    shell.requests.leader = {"another leads": TWO, "this node leads": ME}.get(end, THREE)
+    if end == "nobody comes":
+        shell.clock.advance(ELECTION_S)
+    shell.clients.on_link(THREE, LinkState.UP if end == "the leader is back" else LinkState.REFUSED)
+    shell.turn.soon()
+    shell.end_turn()
+    assert len(shell.requests.taken) == 1
 
 
 def test_who_begins_with_a_line_of_json_gets_lines() -> None:
