@@ -13,6 +13,7 @@ connection is lost: a process that died refuses us at once, and a redirect to it
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from itertools import takewhile
 from random import Random
 from time import monotonic_ns
 from typing import Any, Final, NamedTuple
@@ -187,7 +188,7 @@ class Pool:
         steps = self.steps
         if not steps or steps[-1].time_ns < time_ns:
             return ()
-        return [step for step in steps if step.time_ns >= time_ns]
+        return list(takewhile(lambda step: step.time_ns >= time_ns, reversed(steps)))[::-1]
 
     def troubles_since(self, time_ns: int) -> str:
         """What kept us from each node since then, the last trouble of each, for people."""
