@@ -9,6 +9,7 @@ from typing import Any
 
 from msgspec.structs import replace
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 
 from paxos_twisted.address import Address
@@ -27,6 +28,9 @@ from paxos_twisted.observe.lines import Line, Story
 from paxos_twisted.observe.node_api import TIMEOUT_S, NodeApi, NodeError, apis_of, ask_all
 from paxos_twisted.process import tune_garbage_collection
 from paxos_twisted.types import NodeId
+
+CALM_S = 0.05
+"""Reading what the nodes have noted holds up our clients. They get so long to go on, or the fault would be blamed."""
 
 
 class Interrupted(Exception):
@@ -92,6 +96,7 @@ class Live:
     async def remember(self) -> None:
         """Before a fault: a node that dies takes with it what it has noted for a film."""
         self._told = await deferToThread(self._tell)
+        await deferLater(self.clock, CALM_S)
 
     async def film(self) -> str:
         """See `World`."""
