@@ -326,9 +326,9 @@ class Sessions:
             if len(shard) - len(going) > self.limits.sessions_per_shard:
                 going = list({*going, *self._youngest(shard, self.limits.sessions_per_shard)})
             if going:
-                writable = self.table.writable(index)
+                shard = self.table.writable(index)
                 for client in going:
-                    _evict(writable, index, client, 1)
+                    _evict(shard, index, client, 1)
             _pack(shard, generation - 1)
             self._lighten(index, 1)
             if visited >= self.limits.sessions_visited:

@@ -118,6 +118,19 @@ def test_a_full_part_of_the_table_is_trimmed_at_the_barrier_and_not_before() -> 
     assert digest(one) == digest(other)
 
 
+def test_a_replica_that_has_taken_a_picture_lets_the_same_sessions_go() -> None:
+    """Packed answers count for less. So all must pack alike, also in a part that a picture has made them copy."""
+    limits = Limits(shards=2, sessions_per_shard=4, session_bytes=1000)
+    one, other = state(limits=limits), state(limits=limits)
+    for each in one, other:
+        run(each, *(command(client, seq) for client in (1, 3) for seq in range(1, 11)), Barrier())
+        run(each, *(command(client, seq) for client in (5, 7, 9) for seq in range(1, 11)))
+    digest(one)
+    for each in one, other:
+        run(each, Barrier())
+    assert digest(one) == digest(other)
+
+
 def test_a_barrier_is_wanted_after_enough_commands_or_new_sessions() -> None:
     one = state(expiry=sessions.EXPIRY_STEPS * 5, limits=Limits(sessions_visited=4))
     run(one, *(command(1, seq) for seq in range(1, 5)))
