@@ -58,6 +58,9 @@ _encode = msgspec.msgpack.Encoder().encode
 EXPIRY_STEPS = 8
 """So many barriers are asked for within the slots after which a session expires."""
 
+ANSWERS_ADDED_MAX = 131_072
+"""A barrier is also asked for when the sessions keep so many answers more than at the last one."""
+
 PACKED_AFTER = 100_000
 """Slots of silence after which a session is packed, or a hundredth of those after which it expires, if that is less."""
 
@@ -164,6 +167,7 @@ class Sessions:
         self._plain = plain
         self.opened = 0
         """New sessions that no barrier has made up for."""
+        self._answers_added = 0  # since the last barrier, less those that were acknowledged
         self.step_slots = max(expiry_slots // EXPIRY_STEPS, 1)
         self._steps: deque[tuple[int, int]] = deque(maxlen=EXPIRY_STEPS + 1)  # slot, generation; of this replica alone
 
@@ -217,9 +221,11 @@ class Sessions:
             shard[client] = Session(slot, slot, ack, {command.seq: kept})
             return
         session.active = slot
+        before = len(session.answers)
         if ack > session.low:
             _forget(session, ack)
         session.answers[command.seq] = kept
+        self._answers_added += len(session.answers) - before
 
     def claim(self, slot: Slot, command: Command[Any]) -> dict[int, tuple[int, Any]] | None:
         """`find` and `store` in one step for the usual case, a new command of a session in use. Returns where its
@@ -298,8 +304,9 @@ class Sessions:
 
     @property
     def wants_barrier(self) -> bool:
-        """So many sessions were opened that some should go. A barrier looks at twice as many, or they pile up."""
-        return self.opened >= self.limits.sessions_visited // 2
+        """So many sessions were opened, or answers kept, that some should go. A barrier looks at twice as many
+        sessions, or they pile up."""
+        return self.opened >= self.limits.sessions_visited // 2 or self._answers_added >= ANSWERS_ADDED_MAX
 
     @property
     def oldest(self) -> int:
@@ -311,6 +318,7 @@ class Sessions:
         what is too much. Where there are many sessions, only from the next parts of the table."""
         assert self.in_generations
         self.opened = max(self.opened - self.limits.sessions_visited // 2, 0)
+        self._answers_added = 0
         key = -1 - self.limits.shards
         generation = self.generation + 1
         self.table.writable(self.table.place_of(key))[key] = generation

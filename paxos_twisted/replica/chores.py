@@ -12,6 +12,9 @@ if TYPE_CHECKING:
 BARRIER_STEP_MS = 1000
 """Replicas propose the end of a generation of sessions this far apart; the first one is nearly always enough."""
 
+OVERDUE_SESSIONS = 32_768
+"""When so many new sessions wait for barriers, all replicas propose at once: the first one may be dead."""
+
 
 class Chores:
     """The deadlines of the application, the end of a generation of sessions, and the weighing of users."""
@@ -44,7 +47,8 @@ class Chores:
             self._generation = driver.state.birth
             nodes = sorted(driver.addresses)
             rank = (nodes.index(driver.node) - driver.state.birth) % len(nodes)
-            self._barrier_ms = now_ms + rank * BARRIER_STEP_MS
+            is_overdue = driver.state.sessions.opened >= OVERDUE_SESSIONS
+            self._barrier_ms = now_ms if is_overdue else now_ms + rank * BARRIER_STEP_MS
         if now_ms >= self._barrier_ms and driver.engine.takes_commands:
             self._barrier_ms = now_ms + len(driver.addresses) * BARRIER_STEP_MS
             driver.engine.on_propose(Batch(wanted, 1))

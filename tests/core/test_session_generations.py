@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 
 import msgspec
+import pytest
 
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp
 from paxos_twisted.core import sessions
@@ -141,6 +142,18 @@ def test_a_barrier_is_wanted_after_enough_commands_or_new_sessions() -> None:
     assert not one.wants_barrier
     run(one, command(2), command(3))
     assert one.wants_barrier
+
+
+def test_a_barrier_is_wanted_when_answers_pile_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only barriers remove them, and with a long expiry none would come."""
+    monkeypatch.setattr(sessions, "ANSWERS_ADDED_MAX", 10)
+    one = state(expiry=10**15)
+    run(one, *(msgspec.structs.replace(command(1, seq), ack=seq) for seq in range(1, 100)))
+    assert not one.wants_barrier, "this client acknowledges"
+    run(one, *(command(2, seq) for seq in range(1, 12)))
+    assert one.wants_barrier
+    run(one, Barrier())
+    assert not one.wants_barrier
 
 
 def test_the_engines_part_travels_in_the_snapshot_and_state_digests_do_not_know_it() -> None:
