@@ -156,7 +156,7 @@ class Users:
         return self._numbers.get(name, 0)
 
     def revoked_nodes(self) -> tuple[int, ...]:
-        """Those that were logged out. They can never be members again."""
+        """Those that were logged out."""
         return tuple(sorted(int(name.partition("-")[2]) for name in self._numbers if name.startswith(f"{NODE}-")))
 
     def number_of(self, who: Who | None, now_ms: int) -> int:

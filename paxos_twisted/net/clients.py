@@ -221,7 +221,7 @@ class ClientPort:
         self.log_in = LogIn(self.users, connections.clock)
         connections.room.holds = self._holds
         self.addresses = addresses
-        self._members = Members((), self.users.revoked_nodes())
+        self._members = Members((), self._revoked())
         self._applied = applied
         self.arrivals = Arrivals(self, limits)
         self.take_in = self.arrivals.take_in
@@ -298,11 +298,15 @@ class ClientPort:
         self._tell(tuple(seat.address for seat in seats))
 
     def _tell(self, addresses: tuple[str, ...]) -> None:
-        members = Members(addresses, self.users.revoked_nodes())
+        members = Members(addresses, self._revoked())
         if members != self._members:
             self._members = members
             for stream in self.streams:
                 stream.connection.send(self.encode(members))
+
+    def _revoked(self) -> tuple[int, ...]:
+        """Never a member. A cluster that was made from a backup may use an id that was logged out in the old one."""
+        return tuple(node for node in self.users.revoked_nodes() if node not in self.addresses)
 
     def _look_at_users(self) -> None:
         """Rights have changed: whoever would not be let in any more has to go now, or may not follow what he does."""

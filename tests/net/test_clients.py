@@ -39,6 +39,7 @@ from paxos_twisted.wire.client import (
     AnswerBundle,
     Bundle,
     Follow,
+    Members,
     NoLeader,
     ProtocolError,
     Read,
@@ -181,6 +182,14 @@ def test_a_user_speaks_for_his_own_sessions_until_he_is_removed() -> None:
     shell.clients.users.apply(UserChange("", 9, "remove", "ann"))
     assert (honest.is_half_closed, operator.is_half_closed) == (True, False), "in the same turn"
     assert rejection(ann()) == "certificate"
+
+
+def test_clients_are_not_told_to_distrust_a_member() -> None:
+    """A cluster that was made from a backup may have a member with an id that was logged out in the old one."""
+    shell = Shell()
+    for node in TWO, 4:
+        shell.clients.users.apply(UserChange("", 1, "log-out", f"node-{node}"))
+    assert read_greeting(shell.accept_client()).rest == [encode(Members((), revoked=(4,)))]
 
 
 def test_a_token_or_a_password_lets_a_user_in_until_he_is_logged_out() -> None:
