@@ -7,5 +7,5 @@
     group: "{{ paxosnode_user }}"
     mode: "0400"
   diff: false
-  loop: [ca.crt, "node-{{ paxosnode_id }}.crt", "node-{{ paxosnode_id }}.key"]
-  when: cluster_security == 'tls'
+  loop: [ca.crt, ca.revoked, "node-{{ paxosnode_id }}.crt", "node-{{ paxosnode_id }}.key"]
+  when: cluster_security == 'tls' and (item != 'ca.revoked' or (cluster_certs ~ '/ca.revoked') is exists)
