@@ -210,14 +210,18 @@ def _revoked_in(folder: Path) -> frozenset[str]:
     """The nodes whose certificates were taken back, as far as the folder tells.
 
     Raises:
-        IdentityError: the file is there, and cannot be read.
+        IdentityError: the file is there, and cannot be read or holds something else.
     """
+    file, entry = folder / REVOKED, re.compile(rf"{NODE}-([1-9]\d*)")
     try:
-        return frozenset(re.findall(rf"\b{NODE}-(\d+)", (folder / REVOKED).read_text("ascii", "replace")))
+        text = file.read_text("ascii", "replace")
     except FileNotFoundError:
         return frozenset()
     except OSError as error:
-        raise IdentityError(f"{folder / REVOKED} cannot be read: {error.strerror}") from error
+        raise IdentityError(f"{file} cannot be read: {error.strerror}") from error
+    if entry.sub("", text).strip():
+        raise IdentityError(f"{file} is damaged: each line must name a node, such as {NODE}-4")
+    return frozenset(entry.findall(text))
 
 
 def end_of(certificate: Certificate) -> float:
@@ -265,6 +269,7 @@ class Identity:
         self._papers = read(file)
         self._look_at_s = time.monotonic() + LOOK_S
         self._warn_at_s = 0.0
+        self._witnesses: dict[int, str] = {}  # who was the first to say that a node's certificate was taken back
 
     @property
     def user(self) -> str:
@@ -291,9 +296,11 @@ class Identity:
                 self.on_trouble(warning)
         return self._papers
 
-    def revoke(self, nodes: Iterable[int]) -> None:
-        """A node has told us that the certificates of these were taken back."""
-        self._papers = self._papers._replace(revoked=self._papers.revoked.union(map(str, nodes)))
+    def revoke(self, nodes: Iterable[int], witness: str) -> None:
+        """The node `witness` says that the certificates of these were taken back. We believe what two nodes have said:
+        one may be the thief, who wants us to leave the true ones."""
+        confirmed = {str(node) for node in nodes if self._witnesses.setdefault(node, witness) != witness}
+        self._papers = self._papers._replace(revoked=self._papers.revoked | confirmed)
 
 
 def _successor(old: Papers) -> Papers:
@@ -390,6 +397,8 @@ def read(file: Path) -> Papers:
         raise IdentityError(f"{authority} holds no certificate") from error
     revoked = _revoked_in(file.parent)
     if is_guest:
+        if not dials.get_ca_certs():
+            raise IdentityError(f"{authority} is not the certificate of an authority")
         names: Any = dials.get_ca_certs()[0].get("subjectAltName", ())
         cluster = dict(names).get("URI", "").removeprefix("spiffe://")
         return Papers(file, Who(cluster, *GUEST[1:]), math.inf, dials, accepts, revoked=revoked)

@@ -13,6 +13,7 @@ from twisted.python.failure import Failure
 
 from paxos_twisted.address import Address
 from paxos_twisted.core.command import Command, Series
+from paxos_twisted.identity import Who
 from paxos_twisted.limits import BUNDLE_MAX, COMMAND_BYTES_MAX, REPLY_FRAME_BYTES_MAX
 from paxos_twisted.net.dial import why
 from paxos_twisted.net.reactor import Clock, DelayedCall, Endpoint
@@ -110,7 +111,7 @@ class Owner(Interface):
         """Events of a topic that is followed."""
         ...
 
-    def on_members(self, members: Members) -> None:
+    def on_members(self, connection: "NodeConnection", members: Members) -> None:
         """A node tells where the cluster is now."""
         ...
 
@@ -200,6 +201,11 @@ class NodeConnection(Protocol):
         """Welcomed and not ended."""
         return self._has_opened and not self.is_over
 
+    @property
+    def who(self) -> Who | None:
+        """Whom the certificate of the other side names; None: it has shown none."""
+        return getattr(self.transport, "who", None)
+
     def dial(self, endpoint: Endpoint) -> None:
         """Connect and shake hands. The owner hears `on_open` or `on_lost`, never during this call."""
         self._dial_timer = self._reactor.callLater(self._patience.dial_s / SLICES, self._dial_slice, SLICES - 1)
@@ -246,7 +252,7 @@ class NodeConnection(Protocol):
 
     def leave_if_among(self, revoked: Container[str]) -> None:
         """End the connection if the other side has shown the certificate of one of these nodes."""
-        who = getattr(self.transport, "who", None)
+        who = self.who
         if who is not None and who.name in revoked and not self.is_over:
             self._end(ERROR, f"{self.address}: it is {who}, whose certificate was taken back")
 
@@ -376,7 +382,7 @@ class NodeConnection(Protocol):
         if type(reply) is Events:
             self._owner.on_events(self, reply)
         elif type(reply) is Members:
-            self._owner.on_members(reply)
+            self._owner.on_members(self, reply)
         elif type(reply) is ProtocolError:
             self._end(ERROR, f"{self.address} did not understand us: {reply.text}")
         elif not self._has_opened and type(reply) in (Redirect, NoLeader) and reply.seq == 0:

@@ -304,14 +304,14 @@ class Pool:
         if feed is not None and feed.connection is connection:
             feed.take(events)
 
-    def on_members(self, members: Members) -> None:
+    def on_members(self, connection: NodeConnection, members: Members) -> None:
         """A node tells where the cluster is now, and whom we must not believe any more."""
         with suppress(ValueError):
             self._route.learn([parse_address(address) for address in members.addresses])
-        if self._identity is not None and members.revoked:
-            self._identity.revoke(members.revoked)
-            for connection in list(self._connections.values()):
-                connection.leave_if_among(self._identity.papers.revoked)
+        if self._identity is not None and members.revoked and connection.who is not None:
+            self._identity.revoke(members.revoked, connection.who.name)
+            for each in list(self._connections.values()):
+                each.leave_if_among(self._identity.papers.revoked)
 
     def on_writable(self, connection: NodeConnection) -> None:
         """Send what was kept back."""

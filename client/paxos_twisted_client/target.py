@@ -66,7 +66,7 @@ class Probe:
     def on_reply(self, connection: NodeConnection, reply: Any) -> None:
         """A word about the leader that comes late."""
 
-    def on_members(self, members: Any) -> None:
+    def on_members(self, connection: NodeConnection, members: Any) -> None:
         """Only this node is asked."""
 
     def on_events(self, connection: NodeConnection, events: Any) -> None:

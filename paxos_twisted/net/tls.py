@@ -26,7 +26,7 @@ from twisted.internet.protocol import ClientFactory, Factory, Protocol, connecti
 from twisted.python.failure import Failure
 from zope.interface import directlyProvides, providedBy  # type: ignore[import-untyped]
 
-from paxos_twisted.identity import GUEST, NODE, Identity, Papers, Stranger, Who, why_not
+from paxos_twisted.identity import GUEST, NODE, Certificate, Identity, Papers, Stranger, Who, why_not
 from paxos_twisted.net.churn import HELLO, Churn, Waiting
 from paxos_twisted.net.reactor import Clock
 
@@ -116,7 +116,7 @@ class Encrypted(Protocol):
 
     Args:
         tls: the side that we are on, a context of `papers`.
-        node: who the other side must be; None: any node, if we dial.
+        recognise: what the one who dials makes of the certificate of the other side.
         handshakes: where the one who is dialled does his part.
     """
 
@@ -129,7 +129,7 @@ class Encrypted(Protocol):
         papers: Papers,
         tls: ssl.SSLContext,
         *,
-        node: int | None = None,
+        recognise: Callable[[Certificate], Who] | None = None,
         handshakes: Handshakes | None = None,
     ) -> None:
         self.inner = inner
@@ -141,7 +141,7 @@ class Encrypted(Protocol):
         """The protocol knows who it is, and has given it a place."""
         self.on_lost: Callable[[Who | None, bool], object] = lambda who, is_cheap: None
         self._papers = papers
-        self._node = node
+        self._recognise = recognise
         self._handshakes = handshakes
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()  # they never shrink: a record at a time
         self._came = b""  # and waits for its turn, or for the rest of its record
@@ -320,8 +320,8 @@ class Encrypted(Protocol):
             self._tls.do_handshake()
             self.transport.write(self._outgoing.read())
             certificate = self._tls.getpeercert()
-            if not self._tls.server_side:
-                self.who = self._papers.recognise_node(certificate or {}, self._node)
+            if self._recognise is not None:
+                self.who = self._recognise(certificate or {})
             else:
                 self.who = self._papers.recognise(certificate) if certificate else GUEST
         except ssl.SSLWantReadError:
@@ -448,13 +448,17 @@ class EncryptedDial(ClientFactory[Protocol]):
 
     def __init__(self, factory: Any, identity: Identity, node: int | None = None) -> None:
         self._factory = factory
-        self._papers = identity.papers
+        self._identity = identity
         self._node = node
 
     def buildProtocol(self, addr: IAddress | None) -> Protocol | None:
         """The socket is connected."""
-        inner = self._factory.buildProtocol(addr)
-        return None if inner is None else Encrypted(inner, self._papers, self._papers.dials, node=self._node)
+        inner, papers = self._factory.buildProtocol(addr), self._identity.papers
+        return None if inner is None else Encrypted(inner, papers, papers.dials, recognise=self._recognise)
+
+    def _recognise(self, certificate: Certificate) -> Who:
+        """By what we know now: a certificate may have been taken back during the handshake."""
+        return self._identity.papers.recognise_node(certificate, self._node)
 
     def clientConnectionFailed(self, connector: Any, reason: Failure) -> None:
         """It is not."""

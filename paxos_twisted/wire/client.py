@@ -11,7 +11,7 @@ from msgspec import Meta
 
 from paxos_twisted.core.command import Command, Run, Series, array_of
 from paxos_twisted.core.sessions import Refusal
-from paxos_twisted.limits import BUNDLE_MAX, FEED_TOPIC_CHARACTERS_MAX, LIMITS, NODES_MAX
+from paxos_twisted.limits import BUNDLE_MAX, FEED_TOPIC_CHARACTERS_MAX, LIMITS, NODE_ID_MAX, NODES_MAX
 from paxos_twisted.types import ClientId, NodeId
 
 Op = TypeVar("Op")
@@ -173,8 +173,8 @@ class Members(msgspec.Struct, array_like=True, tag=16, frozen=True, gc=False):
 
     addresses: Annotated[tuple[str, ...], Meta(max_length=NODES_MAX)]
     """host:port of each member."""
-    revoked: tuple[int, ...] = ()
-    """The nodes whose certificates were taken back: believe them no more."""
+    revoked: tuple[Annotated[int, Meta(ge=1, le=NODE_ID_MAX)], ...] = ()
+    """The nodes whose certificates were taken back: believe them no more, once two nodes have said so."""
 
 
 _BUNDLE = b"\x92\x0d"

@@ -8,10 +8,12 @@ import pytest
 from client_stage import OP, Node, Stage, frame_of, never_reached, never_reached_but, reconnects, redirected_forever
 from paxos_twisted_client.connection import REDIRECT, TIMEOUT_DIAL, TIMEOUT_READ
 from paxos_twisted_client.limits import HOPS_MAX, SPARE_S
+from paxos_twisted_client.session import Session
 
 from paxos_twisted.apps.bank.state_machine import BankResult
 from paxos_twisted.authority import issue
 from paxos_twisted.identity import NODE, Identity, Who
+from paxos_twisted.limits import NODE_ID_MAX
 from paxos_twisted.types import ClientId
 from paxos_twisted.wire.client import AT_LEADER, Answer, AnswerBundle, Members, NoLeader
 
@@ -262,20 +264,40 @@ def test_where_connections_are_encrypted_one_is_there_when_the_leader_dies(is_re
     stage.end()
 
 
-def test_a_node_in_use_is_left_when_another_says_that_it_was_logged_out(tmp_path: Path) -> None:
-    issue(tmp_path, "demo", {})
+def with_names(folder: Path) -> tuple[Stage, Session]:
+    """A client that uses node 1, and has spare connections to the others. Each node has proved its name."""
+    issue(folder, "demo", {})
     stage = Stage(is_encrypted=True)
-    stage.pool._identity = Identity(tmp_path / "ca.crt")
-    thief, second, _ = stage.nodes
-    session = stage.session_at(thief)
-    cast(Any, thief.wire).who = Who("demo", NODE, "1")
+    stage.pool._identity = Identity(folder / "ca.crt")
+    session = stage.session_at(stage.nodes[0])
     stage.run(SPARE_S)
+    for node in stage.nodes[1:]:
+        node.welcome()
+    for node in stage.nodes:
+        cast(Any, node.wire).who = Who("demo", NODE, str(node.node))
+    return stage, session
+
+
+def test_a_node_in_use_is_left_when_two_others_say_that_it_was_logged_out(tmp_path: Path) -> None:
+    stage, session = with_names(tmp_path)
+    thief, second, third = stage.nodes
     request = stage.submit(session, OP)
-    second.welcome(Members((), revoked=(1,)))
+    for node in second, third:
+        node.say(Members((), revoked=(1,)))
     assert not thief.is_connected
     thief.refuse()  # as the handshake does from now on
     second.answer(*second.hears_requests())
     assert request.outcome == "ok"
+    stage.end()
+
+
+def test_one_stolen_key_does_not_turn_a_client_against_the_true_nodes(tmp_path: Path) -> None:
+    stage, _ = with_names(tmp_path)
+    first, second, thief = stage.nodes
+    thief.say(*[Members((), revoked=(1, 2))] * 2)
+    assert (first.is_connected, second.is_connected) == (True, True)
+    thief.say(Members((), revoked=(NODE_ID_MAX + 1,)))
+    assert not thief.is_connected, "else he could fill the client's memory with numbers"
     stage.end()
 
 

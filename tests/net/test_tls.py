@@ -157,6 +157,17 @@ def test_nothing_is_said_to_a_stranger(certs: Path, answers: str, wanted: int | 
     assert (server.heard, client.heard) == (b"", b"")
 
 
+def test_a_thief_gains_nothing_by_a_slow_handshake(certs: Path) -> None:
+    ann, (client, client_factory), (server, server_factory) = Identity(certs / "ann.crt"), ends(SECRET), ends()
+    port = EncryptedPort(server_factory, Identity(certs / "node-1.crt"), Handshakes(Clock()))
+    with patch.object(Talk, "go_on"):
+        connection = Talk(EncryptedDial(client_factory, ann), port)
+    for witness in "2", "3":
+        ann.revoke([1], witness)
+    connection.go_on()
+    assert (client.lost, server.heard) == ("it is node 1, whose certificate was taken back", b"")
+
+
 def test_nobody_is_recognised_by_an_earlier_visit(certs: Path) -> None:
     _, _, connection = talk(certs / "ann.crt", certs / "node-1.crt")
     assert not connection.ends[0]._tls.session.has_ticket
@@ -467,6 +478,27 @@ def test_an_identity_that_cannot_be_used(tmp_path: Path, spoil: Callable[[Path],
     with pytest.raises(IdentityError) as caught:
         read(tmp_path / "operator.crt")
     assert complaint in str(caught.value)
+
+
+def test_who_has_a_token_is_told_that_the_authority_is_none(tmp_path: Path) -> None:
+    issue(tmp_path, "demo", {1: []})
+    (tmp_path / "node-1.crt").replace(tmp_path / "ca.crt")
+    with pytest.raises(IdentityError, match="is not the certificate of an authority"):
+        identity.with_token(tmp_path, "ann:secret")
+
+
+def test_a_missing_end_of_line_hides_no_node_that_was_logged_out(tmp_path: Path) -> None:
+    issue(tmp_path, "demo", {})
+    (tmp_path / "ca.revoked").write_text("node-4node-5\n")
+    assert read(tmp_path / "ca.crt").revoked == {"4", "5"}
+
+
+@pytest.mark.parametrize("damaged", [bytes(7), "node-4\n".encode("utf-16"), b"node-", b"4\n"])
+def test_a_damaged_list_of_such_nodes_is_not_taken_for_an_empty_one(tmp_path: Path, damaged: bytes) -> None:
+    issue(tmp_path, "demo", {})
+    (tmp_path / "ca.revoked").write_bytes(damaged)
+    with pytest.raises(IdentityError, match=r"ca\.revoked is damaged"):
+        read(tmp_path / "ca.crt")
 
 
 def test_whose_certificate_a_program_takes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
