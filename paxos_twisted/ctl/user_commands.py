@@ -99,7 +99,8 @@ def users(
         elif action in ("log-out", "remove"):
             order["issued_ms"] = dates_of(config.certs, name)[-DATES_MAX:]
             order["caller_ms"] = int(time.time() * 1000)
-        _order(list(apis.values()), order | ({"key": digest_of(token)} if token else {}))
+        others = [api for api in apis.values() if name != f"{NODE}-{api.node}"]  # a thief would say that it is done
+        _order(others or list(apis.values()), order | ({"key": digest_of(token)} if token else {}))
         if action == "token":
             click.echo(token)
         elif action == "log-out" and name.startswith(f"{NODE}-") and config.certs.is_dir():

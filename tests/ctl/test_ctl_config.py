@@ -9,6 +9,7 @@ from click.testing import CliRunner, Result
 from paxos_twisted.config.config import load, parse
 from paxos_twisted.ctl.main import cli
 from paxos_twisted.lab.commands.main import cli as cluster_cli
+from paxos_twisted.observe.node_api import NodeApi
 
 
 def call(*words: object, env: dict[str, str | None] | None = None) -> Result:
@@ -141,3 +142,11 @@ def test_a_cluster_that_does_not_run_is_shown_and_judged_as_such(config: Path) -
     ordered = call("-c", config, "snapshot", "2")
     assert ordered.exit_code == 1
     assert "nobody listens there" in ordered.stdout
+
+
+def test_a_node_is_not_asked_to_log_itself_out(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """cluster.yml may still name it, and the thief at its address would say that it is done."""
+    asked: list[int] = []
+    monkeypatch.setattr(NodeApi, "order", lambda api, *order: asked.append(api.node))
+    assert call("-c", config, "users", "log-out", "node-1").exit_code == 0
+    assert asked == [2]
