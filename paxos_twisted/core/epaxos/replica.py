@@ -15,6 +15,7 @@ from paxos_twisted.core.epaxos.applied import Applied
 from paxos_twisted.core.epaxos.conflicts import ConflictIndex
 from paxos_twisted.core.epaxos.execution import Executor
 from paxos_twisted.core.epaxos.gossip import Gossip
+from paxos_twisted.core.epaxos.heartbeats import Heartbeats
 from paxos_twisted.core.epaxos.instance import Grid, Instance, InstanceId
 from paxos_twisted.core.epaxos.interference import footprints_of
 from paxos_twisted.core.epaxos.journal import Journal
@@ -52,16 +53,8 @@ from paxos_twisted.core.epaxos.watch import Watch
 from paxos_twisted.core.events import Restored, Suspected
 from paxos_twisted.core.member import Member
 from paxos_twisted.core.reading import Lead
-from paxos_twisted.core.records import Header, LogRecord, Vowed
-from paxos_twisted.limits import EPAXOS_KEYS_MAX
+from paxos_twisted.core.records import Header, LogRecord
 from paxos_twisted.types import NO_NODE, NO_ROUND, NO_SLOT, NodeId, Round, Slot
-
-BEHIND = 256
-"""A replica that lags by more executed instances than this does not serve clients yet."""
-
-
-SWEEP_KEYS = 4096
-"""Keys of the conflict index that are looked at in one heartbeat's time."""
 
 
 class EPaxos(Member):
@@ -122,10 +115,7 @@ class EPaxos(Member):
         """Until nothing of what this replica has lost matters any more, it says nothing."""
 
         self._serve_from_ms = 0
-        self._is_caught_up = self.n == 1
         self._was_serving = False
-        self._heard: set[NodeId] = set()
-        self._told: set[NodeId] = set()  # who has said how far it is, since it was suspected last
 
         covered = decoded.executed if decoded is not None else nothing(self.n)
         self.journal = Journal(self.acceptor, self.gossip, self.voice, applied, covered, self.limits)
@@ -145,6 +135,7 @@ class EPaxos(Member):
         self.answers = Answers(self)
         self.missing = Missing(self)
         self.applied = Applied(self)
+        self.heartbeats = Heartbeats(self)
         for instance in ready:
             self.executor.on_committed(instance)
 
@@ -159,12 +150,12 @@ class EPaxos(Member):
     def is_serving(self) -> bool:
         """A majority is connected, this replica has caught up, its disk works, and it was not told to be quiet."""
         return (
-            self._is_caught_up
+            self.heartbeats.is_caught_up
             and self.silence is None
             and not self.missing.gone
             and self.disk is not DiskState.FULL
             and self.now_ms >= self._serve_from_ms
-            and self._has_majority()
+            and self.heartbeats.has_majority()
         )
 
     @property
@@ -196,15 +187,15 @@ class EPaxos(Member):
     def on_message(self, src: NodeId, message: Message) -> None:
         """Take a message from peer `src`; `message.sender` was checked against the connection."""
         if isinstance(message, Heartbeat):
-            self._on_heartbeat(message)
+            self.heartbeats.on_heartbeat(message)
         elif isinstance(message, HeartbeatReply):
-            self._on_heartbeat_reply(message)
+            self.heartbeats.on_reply(message)
         elif isinstance(message, Ask):
             self.answers.on_ask(message)
         elif isinstance(message, Census):
             self.voice.send((message.sender,), CensusReply(self.node, message.nonce, self.grid.highest))
         elif isinstance(message, CensusReply):
-            self._on_census_reply(message)
+            self.heartbeats.on_census_reply(message)
         elif self.answers.is_sane(message):
             self._on_instance_message(message)
 
@@ -251,15 +242,14 @@ class EPaxos(Member):
         self.pass_time(now_ms)
         self.acceptor.now_ms = self.now_ms
         if self.is_beat():
-            self._gossip()
+            self.heartbeats.beat()
         if self.disk is not DiskState.FULL:
             self.owner.press_on()
             self.recoveries.press_on()
             self.missing.on_tick()
-        self._check_serving()
+        self.check_serving()
         self.owner.pump()
-        told = [self.gossip.executed[node] for node in self.others if node in self._told]
-        self.readiness.look(self.grid.executed, told, self.quorum_size - 1, self.now_ms)
+        self.heartbeats.look_where_others_are()
 
     def on_link(self, node: NodeId, state: LinkState) -> None:
         """The transport saw the connection to `node` change."""
@@ -273,12 +263,12 @@ class EPaxos(Member):
         if self.disk is not DiskState.FULL:
             self.owner.on_lost(node)
         if state is LinkState.REFUSED:
-            self._check_serving()
+            self.check_serving()
 
     def on_disk(self, state: DiskState) -> None:
         """A full disk: vote for nothing, begin nothing; heartbeats and answers go on."""
         self.disk = state
-        self._check_serving()
+        self.check_serving()
 
     def begin_under(self, leader: NodeId) -> None:
         """Nobody leads."""
@@ -287,7 +277,7 @@ class EPaxos(Member):
         """Take no commands for two detector delays: clients go to other replicas."""
         del cause
         self._serve_from_ms = self.now_ms + 2 * self.failure_detector.delay_ms
-        self._check_serving()
+        self.check_serving()
 
     def on_snapshot(self, slot: Slot) -> None:
         """The node's own snapshot of `slot` is durable: forget what it covers and nobody is likely to need."""
@@ -367,79 +357,13 @@ class EPaxos(Member):
 
     # Heartbeats
 
-    def _gossip(self) -> None:
-        """Tell the others how far we are, and draw conclusions from what they have told."""
-        gossip, index = self.gossip, self.index
-        if self.silence is not None:
-            self._try_to_speak(self.silence)
-        elif self.disk is not DiskState.FULL:
-            promise = gossip.next_promise()
-            if promise is not None:
-                self.voice.persist(Vowed(self.journal.position, promise))
-                gossip.vow(promise, self.voice.gate)
-        self.journal.write_decisions()
-        gossip.note_durable(self.voice.persisted, self.voice.gate)
-        gossip.lower()
-        index.sweep(SWEEP_KEYS)
-        if len(index) > EPAXOS_KEYS_MAX:
-            index.drop_all(self.grid.executed)
-        self.voice.send(self.others, self.heartbeat())
-        self._see_if_caught_up()
-
-    def _see_if_caught_up(self) -> None:
-        if not self._is_caught_up and self._has_majority():
-            self._is_caught_up = self.gossip.lag(self.failure_detector.connected()) <= BEHIND
-
-    def _try_to_speak(self, silence: Silence) -> None:
-        """End the silence, when all have executed whatever this replica may have been asked about."""
-        goal = silence.goal
-        if goal is None or not self.gossip.has_executed_all(goal) or self.disk is DiskState.FULL:
-            self.voice.send(self.others, silence.census)
-            return
-        self.silence = None
-        self.voice.is_silent = False
-        self.voice.persist(Vowed(self.journal.position, goal))
-        self.gossip.vow(goal, self.voice.gate)
-        self.voice.out.is_snapshot_stale = True  # with a new one the unreadable records can go
-
-    def _on_census_reply(self, reply: CensusReply) -> None:
-        if self.silence is not None and len(reply.highest) == self.n and self.silence.on_reply(reply):
-            self.owner.begin_above(reply.highest[self.me])
-            self.on_sign_of_life(reply.sender)
-
     def heartbeat(self) -> Heartbeat:
         """Are you there? This is how far I am."""
-        gossip = self.gossip
-        return Heartbeat(
-            self.node,
-            self.now_ms,
-            gossip.own_executed,
-            tuple(self.index.settled),
-            gossip.own_promised,
-            self.grid.highest,
-            self.disk_lag_ms,
-        )
-
-    def _on_heartbeat(self, heartbeat: Heartbeat) -> None:
-        vectors = (heartbeat.executed, heartbeat.settled, heartbeat.promised, heartbeat.highest)
-        if any(len(vector) != self.n for vector in vectors):
-            return
-        self.gossip.hear(heartbeat)
-        if heartbeat.sender not in self.failure_detector.suspected:
-            self._told.add(heartbeat.sender)
-        self.owner.begin_above(heartbeat.highest[self.me])
-        self.peer_lag_ms[heartbeat.sender] = heartbeat.lag_ms
-        self.voice.send((heartbeat.sender,), HeartbeatReply(self.node, heartbeat.stamp))
-
-    def _on_heartbeat_reply(self, reply: HeartbeatReply) -> None:
-        self.watch.on_trip(reply.sender, self.now_ms - reply.stamp)
-        self.on_sign_of_life(reply.sender)
-        self._see_if_caught_up()  # not only with the next heartbeat: when an epoch begins, clients wait for this
-        self._check_serving()
+        return self.heartbeats.own()
 
     def on_sign_of_life(self, node: NodeId) -> None:
         """`node` has answered."""
-        self._heard.add(node)
+        self.heartbeats.heard.add(node)
         super().on_sign_of_life(node)
 
     def on_restored(self, restored: Restored) -> None:
@@ -450,22 +374,16 @@ class EPaxos(Member):
     def on_suspected(self, suspicion: Suspected) -> None:
         """A node is not heard any more: finish what it has left open."""
         super().on_suspected(suspicion)
-        self._heard.discard(suspicion.node)
-        self._told.discard(suspicion.node)
-        if not self._has_majority():
-            self._is_caught_up = False  # who knows what they do meanwhile
+        self.heartbeats.on_suspected(suspicion.node)
         self.watch.on_suspected(suspicion.node, self.now_ms)
         self.missing.look_soon()
 
-    def _has_majority(self) -> bool:
-        return len((self.failure_detector.connected() & self._heard) | {self.node}) >= self.quorum_size
-
     def fall_behind(self) -> None:
         """This replica needs a snapshot."""
-        self._is_caught_up = False
-        self._check_serving()
+        self.heartbeats.is_caught_up = False
+        self.check_serving()
 
-    def _check_serving(self) -> None:
+    def check_serving(self) -> None:
         """A replica that cannot serve any more tells its clients so: they go elsewhere."""
         is_serving = self.is_serving
         if self._was_serving and not is_serving:

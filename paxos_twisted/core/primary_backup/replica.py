@@ -1,8 +1,8 @@
 """The primary-backup engine: one node's log, the views that it knows, and how the others stand.
 
-`serving` is its part as primary, `backup` that as backup, `asking` how it comes to another view. `docs/engines.md` says
-why it is safe. A slot is committed when all members of the view have it durably; who the members are, and who is
-primary, a majority of all nodes decides with Multi-Paxos (`views`).
+`serving` is its part as primary, `backup` that as backup, `asking` how it comes to another view, `heartbeats` how it
+learns who serves. `docs/engines.md` says why it is safe. A slot is committed when all members of the view have it
+durably; who the members are, and who is primary, a majority of all nodes decides with Multi-Paxos (`views`).
 [rules 80-83; Lamport, Malkhi, Zhou, Vertical Paxos and Primary-Backup Replication, section 4]
 """
 
@@ -18,6 +18,7 @@ from paxos_twisted.core.member import LogMember
 from paxos_twisted.core.outbox import Outbox
 from paxos_twisted.core.primary_backup.asking import Asking
 from paxos_twisted.core.primary_backup.backup import Backup
+from paxos_twisted.core.primary_backup.heartbeats import Heartbeats
 from paxos_twisted.core.primary_backup.held import Entry, HeldLog
 from paxos_twisted.core.primary_backup.leadership import Leadership
 from paxos_twisted.core.primary_backup.messages import (
@@ -95,6 +96,7 @@ class PrimaryBackup(LogMember):
         self.backup = Backup(self)
         self.serving = Serving(self)
         self.asking = Asking(self, rng)
+        self.heartbeats = Heartbeats(self)
 
         self.views.drain()  # what the log says
         self.view = self.views.view
@@ -191,7 +193,7 @@ class PrimaryBackup(LogMember):
             case Commit():
                 self.backup.on_commit(message)
             case Standing():
-                self._on_standing(message)
+                self.heartbeats.on_standing(message)
             case ViewPart() | ViewWanted() | ViewTold():
                 self.views.on_message(src, message)
                 self.settle()
@@ -206,9 +208,9 @@ class PrimaryBackup(LogMember):
             case NewView():
                 self.backup.on_new_view(message)
             case Deposed():
-                self._on_deposed(message)
+                self.heartbeats.on_deposed(message)
             case Resign():
-                self._on_resign(message)
+                self.heartbeats.on_resign(message)
             case CatchUpRequest():
                 self.on_catch_up_request(message)
             case CatchUpReply():
@@ -315,15 +317,9 @@ class PrimaryBackup(LogMember):
         self.asking.act()
         if self.serving.primary is None:  # who holds everything, though it may not know yet that it is committed
             self.ask_if_behind()
-        self._look_where_others_are()
+        self.heartbeats.look_where_others_are()
         self.mark_if_idle()
         self.settle()
-
-    def _look_where_others_are(self) -> None:
-        connected, needed = self.failure_detector.connected(), self.quorum_size - 1
-        if not self.views.needs_majority:
-            connected, needed = connected & {self.leader}, int(self.primary is None)
-        self.look_where_others_are(connected, needed)
 
     def status(self) -> dict[str, Any]:
         """Role, view, how far the backups are, for /status."""
@@ -409,23 +405,6 @@ class PrimaryBackup(LogMember):
         self.lineage.append((view.epoch, stop))
         self.outbox.persist(Entered(view.epoch, view.members, view.nonce, stop))
 
-    def _on_deposed(self, deposed: Deposed) -> None:
-        """Somebody refuses this node because of a later view."""
-        if not is_sound(deposed.view.members) or deposed.view.primary == self.node:
-            return  # our own next view: the view log will tell
-        self.on_view(deposed.view)
-
-    def _on_resign(self, resign: Resign) -> None:
-        peer = self.peers.of[resign.sender]
-        peer.serving = False
-        peer.ceded = resign.epoch
-        if resign.is_leaving:
-            peer.able = False
-        if resign.sender == self.leader and resign.epoch >= self.leadership.epoch:
-            self.lose_leader("handover")
-        self.asking.act()
-        self.settle()
-
     def persist_held(self, entry: Entry) -> None:
         """Write what this node holds."""
         self.marked = self.log.adu
@@ -445,43 +424,7 @@ class PrimaryBackup(LogMember):
 
     def heartbeat(self) -> Standing:
         """How do you stand? This is how I do."""
-        return self._standing(is_answer=False)
-
-    def _standing(self, is_answer: bool) -> Standing:
-        return Standing(
-            self.node,
-            is_answer,
-            self.view.epoch,
-            self.entered.epoch,
-            self.primary is not None,
-            self.able,
-            self.log.adu,
-            self.log.first,
-            self.disk_lag_ms,
-        )
-
-    def _on_standing(self, standing: Standing) -> None:
-        sender = standing.sender
-        self.peers.on_standing(standing)
-        self.peer_lag_ms[sender] = standing.lag_ms
-        if not self.is_diverged:
-            self.catch_up.note(sender, standing.adu, standing.first)
-        if standing.is_answer:
-            self.on_sign_of_life(sender)
-        else:
-            self.outbox.send((sender,), self._standing(is_answer=True))
-        if standing.serving and standing.epoch >= self.view.epoch:
-            if standing.epoch > self.view.epoch:
-                self.serving.step_down("view")  # whoever is primary in a later epoch: this node is not any more
-            self.follow(sender, standing.epoch)
-        elif standing.serving:
-            self.outbox.send((sender,), Deposed(self.node, self.view))
-        elif sender == self.leader:
-            self.lose_leader("handover")
-        primary = self.primary
-        if primary is not None and not standing.is_answer and standing.entered < primary.view.epoch:
-            self.outbox.send((sender,), self.serving.new_view(primary))
-        self.settle()
+        return self.heartbeats.own(is_answer=False)
 
     def follow(self, leader: NodeId, epoch: Epoch) -> None:
         """`leader` serves in `epoch`."""
