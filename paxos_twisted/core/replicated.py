@@ -1,7 +1,7 @@
 """The replicated state: sessions and application, fed with decided commands in log order, and its pictures."""
 
 import hashlib
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import Annotated, Any, Final
 from zlib import crc32
@@ -13,7 +13,8 @@ from paxos_twisted.core.application import Application
 from paxos_twisted.core.command import CLIENT_ID_MAX, Barrier, Command, Seal, Series, UserChange, array_of, request_type
 from paxos_twisted.core.events import ApplicationFailed, failure_text
 from paxos_twisted.core.owners import Owners
-from paxos_twisted.core.sessions import FAILED, FORBIDDEN, KEPT, Refusal, Sessions
+from paxos_twisted.core.rights import Rights
+from paxos_twisted.core.sessions import FAILED, KEPT, Refusal, Sessions
 from paxos_twisted.core.table import Note, Parts, Rows, undo
 from paxos_twisted.core.users import Users, user_of
 from paxos_twisted.limits import LIMITS, Limits
@@ -80,6 +81,7 @@ class ReplicatedState:
             outcome_type, session_expiry_slots, in_generations=not is_ordered, plain=self._plain, limits=limits
         )
         self.users = Users()
+        self._rights = Rights(application, self.users)
         self._size_max = int((state_mib or limits.state_mib) * 2**20)
         self.owners = Owners(self.users.table, self._size_max // 2, is_ordered=is_ordered)
         self.applied: Slot = NO_SLOT
@@ -151,7 +153,7 @@ class ReplicatedState:
                     except Exception as error:
                         kept = self._fail(slot, command, error)
                         answers[command.seq] = mark, kept
-                        result = self._told(command, KEPT[kept])
+                        result = self._rights.told(command, KEPT[kept])
                     if notes:
                         notes.clear()
                     claimed += 1
@@ -192,10 +194,10 @@ class ReplicatedState:
             if self._plain is not None:
                 op = self.application.stamp(op, date_ms())
             if client > CLIENT_ID_MAX and not self.users.may(user_of(client), self.application.needs(op)):
-                return self._forbidden((op,))
+                return self._rights.refusal((op,))
             result = self.application.apply(op, client)
             assert not self._notes, "a read has written"
-            return result if client <= CLIENT_ID_MAX else self._shown(user_of(client), op, result)
+            return result if client <= CLIENT_ID_MAX else self._rights.shown(user_of(client), op, result)
         except Exception as error:
             _be_sure(error)
             if self._notes:
@@ -209,7 +211,7 @@ class ReplicatedState:
         result = self.sessions.find(command)
         if result is not None:
             self.duplicates += 1
-            return self._told(command, result)
+            return self._rights.told(command, result)
         self.commands_applied += 1
         is_kept = type(command.op) not in self.application.read_types
         if not is_kept and not self.is_awaited(command.client):
@@ -218,7 +220,7 @@ class ReplicatedState:
             result = kept = self._executor()(command.op, command.client)
         except Exception as error:
             kept = self._fail(stamp, command, error)
-            result = self._told(command, KEPT[kept])
+            result = self._rights.told(command, KEPT[kept])
         self._notes.clear()
         if is_kept:
             self.sessions.store(stamp, command, kept)
@@ -226,7 +228,7 @@ class ReplicatedState:
 
     def _apply_series(self, slot: Slot, series: Series[Any]) -> Any:
         """All operations at once. The slots behind this one, which hold no-ops, count for them."""
-        outcome = self._told(series, self.sessions.find(series))
+        outcome = self._rights.told(series, self.sessions.find(series))
         if outcome is None and series.ack != series.seq:
             outcome = Refusal("window")
         is_new = outcome is None
@@ -238,11 +240,11 @@ class ReplicatedState:
                     raise _Forbidden
                 if self._has_no_room(user) and any(map(self.application.adds, series.ops)):
                     raise _NoRoom
-                outcome = kept = _encode(self._execute_series(user, series))
+                outcome = kept = _encode(self._rights.execute_series(user, series))
                 self.owners.note(user, self._notes)
             except Exception as error:
                 place = kept = self._fail(slot, series, error)
-                outcome = self._told(series, KEPT[place])
+                outcome = self._rights.told(series, KEPT[place])
             self._notes.clear()
             self.sessions.store(slot, series, kept)
         self._series = is_new, len(series.ops)
@@ -275,32 +277,11 @@ class ReplicatedState:
         result = self.application.apply(op, client)
         if self._notes:
             self.owners.note(user, self._notes)
-        return self._shown(user, op, result) if user else result
-
-    def _execute_series(self, user: int, series: Series[Any]) -> Sequence[Any]:
-        application, ops = self.application, series.ops
-        if not user or self.users.may(user, {right for op in ops for right in application.needs_to_see(op)}):
-            return application.apply_series(ops, series.client)
-        return [ops.brief(self._shown(user, op, application.apply(op, series.client))) for op in ops]
-
-    def _shown(self, user: int, op: Any, result: Any) -> Any:
-        """What this user may see of a result."""
-        application = self.application
-        return result if self.users.may(user, application.needs_to_see(op)) else application.censored(op, result)
+        return self._rights.shown(user, op, result) if user else result
 
     def _has_no_room(self, user: int) -> bool:
         """Whether the state is full, or the user's part of it."""
         return self.is_full or (user > 0 and self.owners.is_full(user))
-
-    def _forbidden(self, ops: Iterable[Any]) -> Refusal:
-        return Refusal("forbidden", tuple(dict.fromkeys(right for op in ops for right in self.application.needs(op))))
-
-    def _told(self, command: Any, result: Any) -> Any:
-        """The result; with the rights that the operation needs, if it was forbidden. (They follow from it, so that
-        nobody has to keep them.)"""
-        if result is not FORBIDDEN:
-            return result
-        return self._forbidden(command.ops if type(command) is Series else (command.op,))
 
     def _look_around(self, slot: Slot) -> None:
         """At certain places of the log: which sessions have expired, and whether the state is full."""
