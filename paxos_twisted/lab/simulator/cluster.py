@@ -42,6 +42,11 @@ EVENTS_MAX = 400_000
 """A run that needs more is stuck in a circle of messages, which is a failure, too."""
 
 
+def stream_of(seed: int | str, name: str) -> random.Random:
+    """An independent source of randomness. (Seeding with a string does not depend on `hash()`.)"""
+    return random.Random(f"{seed}/{name}")
+
+
 class Cluster:
     """Machines, network and clients from one seed."""
 
@@ -122,13 +127,8 @@ class Cluster:
     # ---- set-up
 
     def stream(self, name: str) -> random.Random:
-        """An independent source of randomness, the same for the same seed and name."""
-        return self.stream_of(self.seed, name)
-
-    @staticmethod
-    def stream_of(seed: int | str, name: str) -> random.Random:
-        """The same, before there is a cluster. (Seeding with a string does not depend on `hash()`.)"""
-        return random.Random(f"{seed}/{name}")
+        """A source of randomness, the same for the same seed and name."""
+        return stream_of(self.seed, name)
 
     def _on_durable(self, node: NodeId, records: Sequence[Record]) -> None:
         if self.film is not None:  # first: the next line may find that it is wrong
@@ -148,11 +148,7 @@ class Cluster:
         """All nodes start within a few milliseconds."""
         rng = self.stream("start")
         for node in self.nodes.values():
-            self.scheduler.after(int(rng.random() * 20), partial(self._start_first, node))
-
-    def _start_first(self, node: SimNode) -> None:
-        if not node.is_running:
-            node.start()
+            self.scheduler.after(int(rng.random() * 20), partial(_start_first, node))
 
     def add_clients(self, count: int, habits: Habits | None = None, start_ms: int = 0, name: str = "") -> list[User]:
         """Add clients that begin `start_ms` from now, and return them. `name`: of their user, see `change_users`."""
@@ -187,12 +183,12 @@ class Cluster:
                 if condition():
                     return checked - start
             if not step(end):
-                raise Violation(f"LIV: {what}: not within {bound_ms} ms. {self.describe()}")
+                raise Violation(f"LIV: {what}: not within {bound_ms} ms. {describe(self)}")
             self._check_events()
 
     def _check_events(self) -> None:
         if self.scheduler.events >= EVENTS_MAX:
-            raise Violation(f"LIV: more than {EVENTS_MAX} events. {self.describe()}")
+            raise Violation(f"LIV: more than {EVENTS_MAX} events. {describe(self)}")
 
     # ---- looking
 
@@ -254,20 +250,6 @@ class Cluster:
         """The disk of a node."""
         return self.nodes[node].disk
 
-    def describe(self) -> str:
-        """The state of all nodes and clients in one line."""
-        parts = []
-        for number, node in self.nodes.items():
-            engine = node.engine
-            if engine is None:
-                parts.append(f"{number}: down {node.refused or node.stopped}")
-            else:
-                frozen = "frozen " if node.is_frozen else ""
-                parts.append(f"{number}: {frozen}{self.subject.describe(engine)}")
-        waiting = sum(client.pending for client in self.clients)
-        done = sum(client.is_done for client in self.clients)
-        return f"[{'; '.join(parts)}; {done}/{len(self.clients)} clients done, {waiting} requests open]"
-
     def note(self, text: Callable[[], str]) -> None:
         """Add a line to the trace, if there is one."""
         if self.trace is not None:
@@ -295,8 +277,7 @@ class Cluster:
         machine = self.nodes[node]
         if machine.is_running:
             self._strike(node, "is killed")
-            machine.disk.kill()
-            machine.end()
+            machine.kill()
 
     def stop(self, node: NodeId) -> None:
         """SIGTERM: the process hands leadership over, writes what is to be written, and ends."""
@@ -309,8 +290,7 @@ class Cluster:
 
         def end() -> None:
             if machine.is_running and machine.incarnation == incarnation:
-                machine.disk.kill()
-                machine.end()
+                machine.kill()
                 if self.is_healed:
                     self.restart(node)
 
@@ -337,8 +317,7 @@ class Cluster:
         self._strike(node, f"stops: {reason}")
         self.stops.append((node, reason))
         machine = self.nodes[node]
-        machine.disk.kill()
-        machine.end()
+        machine.kill()
         if node not in self.allowed_stops and not machine.disk.has_failed:
             raise Violation(f"STOP: node {node} stops: {reason}")
 
@@ -428,7 +407,7 @@ class Cluster:
         """The clock of a machine runs fast or slow."""
         self.note(lambda: f"clock of node {node} runs at {rate:.2f}")
         self.slowest_rate = min(self.slowest_rate, rate)
-        self.nodes[node].set_rate(rate)
+        self.nodes[node].clock.set_rate(rate)
 
     def ban(self, node: NodeId, disk: str = "an older copy of its disk") -> None:
         """The disk of `node` is not the one that it had: its peers must not listen to it any more."""
@@ -465,3 +444,23 @@ class Cluster:
         needed = ending.come_to_rest(self, bound_ms or self.liveness_ms())
         ending.check(self)
         return needed
+
+
+def describe(cluster: Cluster) -> str:
+    """The state of all nodes and clients in one line."""
+    parts = []
+    for number, node in cluster.nodes.items():
+        engine = node.engine
+        if engine is None:
+            parts.append(f"{number}: down {node.refused or node.stopped}")
+        else:
+            frozen = "frozen " if node.is_frozen else ""
+            parts.append(f"{number}: {frozen}{cluster.subject.describe(engine)}")
+    waiting = sum(client.pending for client in cluster.clients)
+    done = sum(client.is_done for client in cluster.clients)
+    return f"[{'; '.join(parts)}; {done}/{len(cluster.clients)} clients done, {waiting} requests open]"
+
+
+def _start_first(node: SimNode) -> None:
+    if not node.is_running:
+        node.start()

@@ -36,8 +36,8 @@ def heal(cluster: "Cluster") -> None:
         machine.disk.is_full = False
         machine.disk.room_bytes = AMPLE
         machine.disk.fails_next = False
-        if machine.rate != 1.0:
-            machine.set_rate(1.0)
+        if machine.clock.rate != 1.0:
+            machine.clock.set_rate(1.0)
         cluster.thaw(number)
         cluster.restart(number)
 

@@ -111,14 +111,13 @@ class SimEpochs:
     ) -> None:
         """With a log that begins with `first`, or over a bridge. Unlike a real node it reads its disk again."""
         machine = self._machine
-        machine.disk.kill()
-        machine.end()
+        machine.kill()
         if first is not None:
             machine.disk.enter_epoch(standing, first)
             self._cluster.membership.entered(machine.node, standing, first.taken.slot)
         if machine.start("learns that the change is decided", goes_on=True) and machine.driver is not None:
             machine.driver.tail.ended = ended
-            machine.hand_over(partial(arrive, machine.driver, before, leader, int(machine.local_ms())))
+            machine.hand_over(partial(arrive, machine.driver, before, leader, int(machine.clock.local_ms())))
 
     def look(self) -> None:
         """See whether the members have changed without this node."""

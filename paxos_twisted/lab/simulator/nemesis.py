@@ -4,7 +4,7 @@ import random
 from collections.abc import Callable
 from functools import partial
 from io import BytesIO
-from itertools import islice
+from itertools import combinations, islice, product
 
 import msgspec
 
@@ -78,6 +78,10 @@ class Mix(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
+_LAST = "rot", "versions", "backups"
+FAULTS = (*(name for name in Mix.__struct_fields__ if name not in _LAST), *_LAST)
+"""Each is a method of the nemesis. What a seed means depends on their order."""
+
 LIFE = Mix(**dict.fromkeys(Mix.__struct_fields__, 0.0) | {"members": 1.0, "versions": 4.0, "backups": 1.0})
 """What operators do in the course of years."""
 
@@ -98,34 +102,7 @@ class Nemesis:
         """Backups that were compared."""
         self._rng = rng
         self._scheduler = cluster.scheduler
-        actions: dict[str, Callable[[], None]] = {
-            "kill": self._kill,
-            "power": self._power,
-            "power_all": self._power_all,
-            "stop": self._stop,
-            "handover": self._handover,
-            "freeze": self._freeze,
-            "stall": self._stall,
-            "partition": self._partition,
-            "one_way": self._one_way,
-            "star": self._star,
-            "limp": self._limp,
-            "coups": self._coups,
-            "messages": self._messages,
-            "clock": self._clock,
-            "slow_disk": self._slow_disk,
-            "full_disk": self._full_disk,
-            "fsync_error": self._fsync_error,
-            "lost_disk": self._lost_disk,
-            "old_disk": self._old_disk,
-            "foreign_disk": self._foreign_disk,
-            "swapped_disks": self._swapped_disks,
-            "members": self._members,
-            "rot": self._rot,
-            "versions": self._versions,
-            "backups": self._backups,
-        }
-        self._actions = [(getattr(mix, name), action) for name, action in actions.items() if getattr(mix, name)]
+        self._actions = [(getattr(mix, name), getattr(self, f"_{name}")) for name in FAULTS if getattr(mix, name)]
         self._total = sum(weight for weight, _ in self._actions)
         self._damaged: list[NodeId] = []
         """Nodes whose disk has forgotten something. The others must be able to go on without them."""
@@ -216,34 +193,28 @@ class Nemesis:
     def _cut_mode(self) -> str:
         return "hold" if self._rng.random() < 0.4 else "drop"
 
-    @staticmethod
-    def _mend(pairs: list[tuple[NodeId, NodeId]], mend: Callable[[NodeId, NodeId], None]) -> None:
+    def _cut(self, pairs: list[tuple[NodeId, NodeId]], mode: str, *, is_one_way: bool = False) -> None:
+        """Cut these links for a while."""
+        cluster = self.cluster
+        cut, mend = (cluster.cut, cluster.mend) if is_one_way else (cluster.cut_both, cluster.mend_both)
         for a, b in pairs:
-            mend(a, b)
+            cut(a, b, mode)
+
+        def heal() -> None:
+            for a, b in pairs:
+                mend(a, b)
+
+        self._later(heal)
 
     def _partition(self) -> None:
-        here, there = self._sides()
-        mode = self._cut_mode()
-        pairs = [(a, b) for a in here for b in there]
-        for a, b in pairs:
-            self.cluster.cut_both(a, b, mode)
-        self._later(lambda: self._mend(pairs, self.cluster.mend_both))
+        self._cut(list(product(*self._sides())), self._cut_mode())
 
     def _one_way(self) -> None:
-        here, there = self._sides()
-        mode = self._cut_mode()
-        pairs = [(a, b) for a in here for b in there]
-        for a, b in pairs:
-            self.cluster.cut(a, b, mode)
-        self._later(lambda: self._mend(pairs, self.cluster.mend))
+        self._cut(list(product(*self._sides())), self._cut_mode(), is_one_way=True)
 
     def _star(self) -> None:
         hub = self._node()
-        others = [node for node in self.cluster.ids if node != hub]
-        pairs = [(a, b) for a in others for b in others if a < b]
-        for a, b in pairs:
-            self.cluster.cut_both(a, b)
-        self._later(lambda: self._mend(pairs, self.cluster.mend_both))
+        self._cut(list(combinations([node for node in self.cluster.ids if node != hub], 2)), "drop")
 
     def _limp(self) -> None:
         leader, rand = self.cluster.leader(), self._rng.random

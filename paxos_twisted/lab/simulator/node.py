@@ -21,9 +21,9 @@ from paxos_twisted.lab.simulator.disk import SimDisk
 from paxos_twisted.lab.simulator.epochs import SimEpochs
 from paxos_twisted.lab.simulator.invariants import Violation
 from paxos_twisted.lab.simulator.port import WatchedPort
-from paxos_twisted.lab.simulator.scheduler import Action
+from paxos_twisted.lab.simulator.scheduler import Action, MachineClock
 from paxos_twisted.lab.simulator.sockets import Socket
-from paxos_twisted.lab.simulator.watched import WALL_MS, WatchedState, WatchedTime
+from paxos_twisted.lab.simulator.watched import WatchedState, WatchedTime
 from paxos_twisted.observe.events import Events
 from paxos_twisted.replica.agreed_time import AgreedTime
 from paxos_twisted.replica.driver import TICK_MS, Driver
@@ -59,10 +59,7 @@ class SimNode:
         """Why the process ended itself; "" when it did not."""
         self.version = NEWEST
         """The newest format that the program knows that is started here."""
-        self.rate = 1.0
-        """Milliseconds of this machine's clock in one of ours."""
-        self.wall_skew_ms = 0
-        """How far this machine's clock on the wall is off."""
+        self.clock = MachineClock(cluster.scheduler, rng.randrange(10**6))
         self.date: Callable[[], int] = int
         """What the process takes for the date, where the application wants one."""
         self.events: Events | None = None
@@ -86,8 +83,6 @@ class SimNode:
         """What the process does when it has read what there was."""
         self._is_end_planned = False
         self._flushes = 0
-        self._clock_ms = float(rng.randrange(10**6))
-        self._clock_set_ms = 0
         self._decode_message: Callable[[bytes], Any] | None = None
 
     # ---- the process
@@ -128,8 +123,8 @@ class SimNode:
         self.date = int
         if application.stamps or application.has_deadlines:
             rng = cluster.stream(f"time {self.node} {self.incarnation}")
-            self.date = date = AgreedTime(self._wall_ms, lambda: int(self.local_ms()), len(cluster.ids))
-            time = WatchedTime(application, date, rng, self.invariants, lambda: WALL_MS + self._scheduler.now_ms)
+            self.date = date = AgreedTime(self.clock.wall_ms, lambda: int(self.clock.local_ms()), len(cluster.ids))
+            time = WatchedTime(application, date, rng, self.invariants, self.clock.true_ms)
         inputs = Inputs(_raise)
         self.port = port = WatchedPort(self, cluster, inputs)
         port.turn.flush = self._flush
@@ -152,13 +147,13 @@ class SimNode:
             goes_on=goes_on,
             word=lambda: f"{self._rng.getrandbits(32):08x}",
             time=time,
-            clock=lambda: self.local_ms() / 1000,
+            clock=lambda: self.clock.local_ms() / 1000,
             on_applied=None if cluster.story is None else partial(cluster.story.applied, self.node),
             feeds=port.feeds,
             limits=cluster.limits,
         )
         self._decode_message = msgspec.msgpack.Decoder(self.driver.message_type).decode
-        self._plan_tick(self.incarnation, int(self._rng.random() * TICK_MS))
+        self._scheduler.after(int(self._rng.random() * TICK_MS), partial(self._tick, self.incarnation))
         cluster.network.started(self.node)
         return True
 
@@ -203,6 +198,11 @@ class SimNode:
         application = self._cluster.workload.application(self.version)
         application.format = self.disk.format_no
         return application
+
+    def kill(self) -> None:
+        """The process ends, and the machine goes on."""
+        self.disk.kill()
+        self.end()
 
     def end(self) -> None:
         """The process is gone, with everything in its memory."""
@@ -255,32 +255,16 @@ class SimNode:
 
     # ---- time
 
-    def set_rate(self, rate: float) -> None:
-        """The machine's clock runs at another speed from now on."""
-        self._clock_ms = self.local_ms()
-        self._clock_set_ms = self._scheduler.now_ms
-        self.rate = rate
-
-    def local_ms(self) -> float:
-        """What the machine's own clock shows."""
-        return self._clock_ms + (self._scheduler.now_ms - self._clock_set_ms) * self.rate
-
-    def _wall_ms(self) -> int:
-        return WALL_MS + self._scheduler.now_ms + self.wall_skew_ms
-
-    def _plan_tick(self, incarnation: int, delay_ms: int) -> None:
-        self._scheduler.after(delay_ms, lambda: self._tick(incarnation))
-
     def _tick(self, incarnation: int) -> None:
         if incarnation != self.incarnation or not self.is_running:
             return
         if not self.is_frozen:
             self._tick_now()
-        self._plan_tick(incarnation, max(1, int(TICK_MS / self.rate)))
+        self._scheduler.after(max(1, int(TICK_MS / self.clock.rate)), partial(self._tick, incarnation))
 
     def _tick_now(self) -> None:
         if self.driver is not None:
-            self.driver.on_tick(int(self.local_ms()))
+            self.driver.on_tick(int(self.clock.local_ms()))
             self.epochs.look()
             if self.port is not None:
                 self.port.reassure()

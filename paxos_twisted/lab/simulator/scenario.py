@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from paxos_twisted.lab.simulator.applications import Habits
-from paxos_twisted.lab.simulator.cluster import Cluster
+from paxos_twisted.lab.simulator.cluster import Cluster, describe, stream_of
 from paxos_twisted.lab.simulator.invariants import Violation
 from paxos_twisted.lab.simulator.small import SMALL
 from paxos_twisted.lab.simulator.subjects import SUBJECTS
@@ -63,7 +63,7 @@ class Stage:
         self.cluster: Cluster | None = None
         self.told: list[str] = []
         """Lines for people: what this run was meant to show."""
-        self.rng = Cluster.stream_of(seed, "story")
+        self.rng = stream_of(seed, "story")
 
     def make(self, nodes: int, *, changes: dict[str, Any] | None = None, waits: bool = True, **options: Any) -> Cluster:
         """A started cluster that takes commands (at once, unless it `waits`). `changes`: of the settings; `options`: of
@@ -93,7 +93,7 @@ class Stage:
             Violation: it does not hold.
         """
         if not holds:
-            where = self.cluster.describe() if self.cluster is not None else ""
+            where = describe(self.cluster) if self.cluster is not None else ""
             raise Violation(f"STORY: {text}. {where}")
 
     def tell(self, text: str) -> None:

@@ -8,6 +8,9 @@ from typing import Any
 
 Action = Callable[[], object]
 
+WALL_MS = 1_700_000_000_000
+"""What the clock on the wall shows when a run begins."""
+
 
 class Timer:
     """A scheduled action that can be taken back. [twisted.internet.interfaces.IDelayedCall]"""
@@ -106,3 +109,34 @@ class VirtualClock:
         """Make a call after `delay` seconds. Never too early: whoever looks how late it is would then wait for what is
         left of a millisecond, again and again, while no time passes."""
         return self._scheduler.timer(ceil(delay * 1000), partial(callable, *args) if args else callable)
+
+
+class MachineClock:
+    """The clocks of one machine, which may be wrong. `start_ms`: what its own one shows when the run begins."""
+
+    def __init__(self, scheduler: Scheduler, start_ms: float) -> None:
+        self.rate = 1.0
+        """Milliseconds of this machine's clock in one of ours."""
+        self.wall_skew_ms = 0
+        """How far its clock on the wall is off."""
+        self._scheduler = scheduler
+        self._shown_ms = start_ms
+        self._set_ms = 0
+
+    def set_rate(self, rate: float) -> None:
+        """It runs at another speed from now on."""
+        self._shown_ms = self.local_ms()
+        self._set_ms = self._scheduler.now_ms
+        self.rate = rate
+
+    def local_ms(self) -> float:
+        """What the machine's own clock shows."""
+        return self._shown_ms + (self._scheduler.now_ms - self._set_ms) * self.rate
+
+    def true_ms(self) -> int:
+        """The date."""
+        return WALL_MS + self._scheduler.now_ms
+
+    def wall_ms(self) -> int:
+        """What the machine takes for the date."""
+        return self.true_ms() + self.wall_skew_ms

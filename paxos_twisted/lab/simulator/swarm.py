@@ -14,7 +14,7 @@ import msgspec
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.formats import NEWEST
 from paxos_twisted.lab.simulator.applications import Habits
-from paxos_twisted.lab.simulator.cluster import Cluster
+from paxos_twisted.lab.simulator.cluster import Cluster, stream_of
 from paxos_twisted.lab.simulator.invariants import Violation
 from paxos_twisted.lab.simulator.nemesis import LIFE, Mix, Nemesis
 from paxos_twisted.lab.simulator.order import parts_of_series, search_order
@@ -111,7 +111,7 @@ class Plan(msgspec.Struct, frozen=True):
 
 def draw_plan(cluster_seed: int, world: World = MULTIPAXOS_BANK) -> Plan:
     """Draw cluster, load and faults from a seed."""
-    rng = Cluster.stream_of(cluster_seed, "plan")
+    rng = stream_of(cluster_seed, "plan")
     rand = rng.random
     drawn = (3, 3, 3, 5, 5, 7)[int(rand() * 6)]
     nodes = world.nodes or drawn
@@ -121,11 +121,11 @@ def draw_plan(cluster_seed: int, world: World = MULTIPAXOS_BANK) -> Plan:
     low = 1 + int(rand() * 3)
     requests = int(100 + rand() * 200) * 3 // (nodes + 1)
     clients = 2 + int(rand() * 4)
-    mix = Mix().drawn(rng, Cluster.stream_of(cluster_seed, "forgetful disks"))
+    mix = Mix().drawn(rng, stream_of(cluster_seed, "forgetful disks"))
     if rand() < 0.12 and subject.survives_rot(settings):
         mix = msgspec.structs.replace(mix, rot=0.6)
     # From a source of its own: whatever else a seed means does not depend on it.
-    rand_series = Cluster.stream_of(cluster_seed, "series").random
+    rand_series = stream_of(cluster_seed, "series").random
     series_share = (0.0, 0.05, 0.3, 0.8)[int(rand_series() * 4)]
     if APPLICATIONS[world.application].state_machine().series_type is None:
         series_share = 0.0
@@ -169,9 +169,9 @@ def draw_plan(cluster_seed: int, world: World = MULTIPAXOS_BANK) -> Plan:
             writes_queued_bytes=(2000, 2**27, 2**27, 2**27)[int(rand() * 4)],
         ),
         reads_take_slots=rand() < 0.2,
-        has_life=Cluster.stream_of(cluster_seed, "has life").random() < 0.2,
+        has_life=stream_of(cluster_seed, "has life").random() < 0.2,
     )
-    rand_prices = Cluster.stream_of(cluster_seed, "prices").random
+    rand_prices = stream_of(cluster_seed, "prices").random
     prices = {
         "price_at_once": (1, 5, 20, 1024)[int(rand_prices() * 4)],
         "price_open": (20, 4096)[int(rand_prices() * 2)],
@@ -179,11 +179,11 @@ def draw_plan(cluster_seed: int, world: World = MULTIPAXOS_BANK) -> Plan:
         "sessions_visited": (3, 8192)[int(rand_prices() * 2)],
     }
     plan = msgspec.structs.replace(plan, limits=msgspec.structs.replace(plan.limits, **prices))
-    if Cluster.stream_of(cluster_seed, "answers").random() < 0.25:
+    if stream_of(cluster_seed, "answers").random() < 0.25:
         plan = msgspec.structs.replace(plan, limits=msgspec.structs.replace(plan.limits, session_bytes=100))
-    if Cluster.stream_of(cluster_seed, "room").random() < 0.3:
+    if stream_of(cluster_seed, "room").random() < 0.3:
         plan = msgspec.structs.replace(plan, limits=msgspec.structs.replace(plan.limits, **SMALL_ROOM))
-    if Cluster.stream_of(cluster_seed, "frames").random() < 0.25:
+    if stream_of(cluster_seed, "frames").random() < 0.25:
         plan = msgspec.structs.replace(plan, limits=msgspec.structs.replace(plan.limits, **SMALL_FRAMES))
     return plan
 

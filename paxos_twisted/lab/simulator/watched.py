@@ -53,10 +53,6 @@ class WatchedState(ReplicatedState):
         self._invariants.on_installed(self._node, assembly.slot, assembly.digest, self.is_serving)
 
 
-WALL_MS = 1_700_000_000_000
-"""What the clock on the wall shows when a run begins."""
-
-
 STAMP_WRONG_MS = 30_000
 """What clocks that run fast or slow may add up to in a run."""
 

@@ -18,7 +18,7 @@ def wrong_year(stage: Stage) -> None:
 
     def set_clocks(skew_ms: int, *nodes: NodeId) -> None:
         for node in nodes:
-            cluster.nodes[node].wall_skew_ms = skew_ms
+            cluster.nodes[node].clock.wall_skew_ms = skew_ms
             cluster.tell(node, f"has its clock set {'to another year' if skew_ms else 'right again'}")
 
     for _ in range(2):

@@ -272,7 +272,7 @@ def close_race(stage: Stage) -> None:
     """Bids, deadlines and closings around fail-overs, with clocks that are two seconds apart."""
     cluster = stage.make(3)
     for node, skew_ms in zip(cluster.ids, (-2000, 0, 2000), strict=True):
-        cluster.nodes[node].wall_skew_ms = skew_ms
+        cluster.nodes[node].clock.wall_skew_ms = skew_ms
     cluster.add_clients(6, BIDDERS)
     for _ in range(5):
         stage.progress(cluster, 25)
