@@ -15,9 +15,10 @@ import os
 import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
+from functools import partial
 from typing import Any, Final, cast
 
-from twisted.application.service import MultiService, Service
+from twisted.application.service import MultiService
 from twisted.internet.defer import Deferred, TimeoutError, maybeDeferred
 from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import IReactorTime
@@ -49,16 +50,15 @@ from paxos_twisted.node.audit import Audit
 from paxos_twisted.node.epochs import Epochs, hold_clients
 from paxos_twisted.node.extras import NO_EXTRAS, Extras
 from paxos_twisted.node.front_door import FrontDoor
+from paxos_twisted.node.http import HttpService, site_of
 from paxos_twisted.node.live import Live
-from paxos_twisted.node.orders import Orders
-from paxos_twisted.node.status import members_page, not_ready, refresh, refresh_disk, status
+from paxos_twisted.node.status import not_ready, refresh
 from paxos_twisted.node.tape import Tape
+from paxos_twisted.node.vitals import Vitals
 from paxos_twisted.observe.events import Events
 from paxos_twisted.observe.families import Labels
-from paxos_twisted.observe.http import Page, make_site
 from paxos_twisted.observe.metrics import Metrics, new_registry
 from paxos_twisted.observe.notify import LagProbe, Notifier, Watchdog
-from paxos_twisted.output import dropped_lines
 from paxos_twisted.process import allow_files, end_process, tune_garbage_collection
 from paxos_twisted.replica.bridge import arrive
 from paxos_twisted.replica.driver import TICK_MS, Driver
@@ -67,9 +67,6 @@ from paxos_twisted.storage.directory import create, told_by
 from paxos_twisted.storage.recovery import Recovered, bridged
 from paxos_twisted.storage.sqlite_store import SqliteStore
 from paxos_twisted.types import NodeId
-
-RTT_EVERY_S: Final = 1.0
-"""How often the round-trip times of the peer links, as TCP measures them, are counted."""
 
 DRAIN_S: Final = 2.0
 """A stopping node waits at most this long for its last writes."""
@@ -173,7 +170,7 @@ class NodeService(MultiService):
         self.is_stopping = False
         self._is_opening = False
         self._is_open = False
-        self._started = reactor.seconds()
+        self.started_s = reactor.seconds()
         self._recovered: Deferred[None] = Deferred()  # fires when the store has recovered, or cannot
         self._closed: Deferred[None]  # fires when the store is closed
         self.application = APPLICATIONS[config.shared.application].state_machine()
@@ -182,7 +179,7 @@ class NodeService(MultiService):
         """None: connections are not encrypted."""
         self.registry = new_registry()
         self.metrics = _metrics(config, node, self.registry, operations_of(self.application))
-        self.metrics.collector.before.append(self._refresh)
+        self.metrics.collector.before.append(partial(refresh, self))
         self.events = Events(node, self.metrics, time.monotonic, time.time_ns)
         self.inputs = Inputs(lambda doing: self.fail(f"something is wrong in here: {doing}", Failure()))
         self.turn = Turn(reactor)
@@ -199,12 +196,34 @@ class NodeService(MultiService):
         self._sockets = Sockets(reactor, own, self._gathered)
         self._handshakes = Handshakes(reactor)
         self._calls: Calls  # of the store's thread
-        self._ticked = self._rtt_due = time.monotonic()
-        self._has_room = True
+        self._vitals = Vitals(self.metrics, time.monotonic())
         self._tick = LoopingCall(self.turn.take, self._on_tick)
         self._tick.clock = cast(IReactorTime, reactor)
         self.live = Live(config, reactor)
         self._add_children(environ)
+
+    def _add_children(self, environ: Mapping[str, str]) -> None:
+        clock = cast(IReactorTime, self.reactor)
+        where = self.config.node(self.node).http
+        if where is not None:
+            site = site_of(self)
+            if self.identity is not None:
+                site = OpenPort(site, self.identity, self._handshakes)
+            self.http = HttpService(self._sockets, where, site, lambda reason: self.fail(reason, None))
+            self.http.setServiceParent(self)
+        LagProbe(clock, self.metrics.reactor_lag.observe).setServiceParent(self)
+        Watchdog(clock, Notifier(environ), self.ready).setServiceParent(self)
+        extras = self._extras
+        if extras.service is not None or extras.on_lead or extras.on_follow:
+            FrontDoor(
+                clock,
+                self.node,
+                self._leads,
+                service=extras.service,
+                listen=self._listen,
+                on_lead=extras.on_lead,
+                on_follow=extras.on_follow,
+            ).setServiceParent(self)
 
     # Starting
 
@@ -370,6 +389,10 @@ class NodeService(MultiService):
 
     # Running
 
+    def ready(self) -> str | None:
+        """Why the node does not serve, or None."""
+        return self.failure or ("the node stops" if self.is_stopping else not_ready(self.parts))
+
     def _after_turn(self) -> None:
         """Everything is sent: now write, and read clients that had to wait."""
         assert self.parts is not None
@@ -378,31 +401,12 @@ class NodeService(MultiService):
 
     def _on_tick(self) -> None:
         now = time.monotonic()
-        # Heartbeats leave with ticks: what a tick is late, they are.
-        self.metrics.heartbeat_lateness.observe(max(now - self._ticked - TICK_MS / 1000, 0.0))
-        self._ticked = now
-        if now >= self._rtt_due:
-            self._rtt_due = now + RTT_EVERY_S
-            self._observe_rtts()
         self.inputs.on_tick(int(now * 1000))
         self.turn.soon()  # also between two epochs: requests are held for a moment only
         if self.parts is not None:
             self.parts.clients.reassure()
-            self._tell_of_room(self.parts.driver.reports.has_room)
+            self._vitals.on_tick(now, self.parts)
         self.live.on_tick()
-
-    def _tell_of_room(self, has_room: bool) -> None:
-        if has_room is not self._has_room:
-            self._has_room = has_room
-            word = "has room again" if has_room else "is nearly full: it takes only what makes room"
-            log.warn("the disk {word}", word=word)
-
-    def _observe_rtts(self) -> None:
-        if self.parts is not None:
-            for peer, link in self.parts.links.links.items():
-                rtt_ms = link.rtt_ms()
-                if rtt_ms is not None:
-                    self.metrics.peer_rtt[str(peer)].observe(rtt_ms / 1000)
 
     def _on_durable(self, write_no: int) -> None:
         self.inputs.on_persisted(write_no)
@@ -525,86 +529,6 @@ class NodeService(MultiService):
     def _wait(self, seconds: float) -> "Deferred[None]":
         return deferLater(cast(IReactorTime, self.reactor), seconds)
 
-    # Telling
-
-    def ready(self) -> str | None:
-        """Why the node does not serve, or None."""
-        return self.failure or ("the node stops" if self.is_stopping else not_ready(self.parts))
-
-    def status(self) -> Any:
-        """The JSON of /status, or a Deferred of it."""
-        parts = self.parts
-        if parts is None:
-            return {"cluster": self.config.shared.cluster, "node": self.node, "pid": os.getpid(), "ready": False}
-        return parts.hasher.get(may_begin=not parts.clients.arrivals.is_held).addCallback(
-            lambda state_hash: status(
-                config=self.config,
-                uptime_s=self.reactor.seconds() - self._started,
-                parts=parts,
-                store=self.store,
-                events=self.events,
-                findings=self.findings,
-                state_hash=state_hash,
-                learner=self.epochs.learner_status(),
-                since_ms=self.epochs.since_ms(),
-            )
-        )
-
-    def _refresh(self) -> None:
-        self.metrics.log_lines_dropped = dropped_lines()
-        if self.identity is not None:
-            self.metrics.certificate_end = self.identity.papers.ends_s
-        refresh_disk(self.metrics, self.store)
-        if self.parts is not None:
-            refresh(self.metrics, self.parts)
-
-    def _add_children(self, environ: Mapping[str, str]) -> None:
-        clock = cast(IReactorTime, self.reactor)
-        where = self.config.node(self.node).http
-        if where is not None:
-            orders = Orders(
-                self.config,
-                self.reactor,
-                self.inputs,
-                lambda: self.parts,
-                self.events.happenings,
-                self.audit,
-                learned=lambda: self.epochs.learner.users,
-                epochs=self.epochs,
-            )
-            site: Any = make_site(
-                clock,
-                registry=self.registry,
-                ready=self.ready,
-                status=self.status,
-                events=lambda: {"node": self.node, "events": self.events.happenings.as_json()},
-                admin=orders.actions(),
-                count=lambda reason, text: self.connections.count("http", reason, text),
-                title=f"node {self.node} of {self.config.shared.cluster}",
-                address=str(self.config.node(self.node).address),
-                pages={**self.live.pages(), "members": Page("GET", lambda _: members_page(self.parts))},
-                needs_tls=self.identity is not None,
-                is_open=self.config.has_open_pages,
-                guard=orders.guard,
-            )
-            if self.identity is not None:
-                site = OpenPort(site, self.identity, self._handshakes)
-            self.http = HttpService(self._sockets, where, site, lambda reason: self.fail(reason, None))
-            self.http.setServiceParent(self)
-        LagProbe(clock, self.metrics.reactor_lag.observe).setServiceParent(self)
-        Watchdog(clock, Notifier(environ), self.ready).setServiceParent(self)
-        extras = self._extras
-        if extras.service is not None or extras.on_lead or extras.on_follow:
-            FrontDoor(
-                clock,
-                self.node,
-                self._leads,
-                service=extras.service,
-                listen=self._listen,
-                on_lead=extras.on_lead,
-                on_follow=extras.on_follow,
-            ).setServiceParent(self)
-
 
 class _Shell:
     """The driver's shell."""
@@ -632,33 +556,6 @@ class _Shell:
     def on_sealed(self, seal: Seal) -> None:
         """The members have changed."""
         self._node.epochs.on_sealed(seal)
-
-
-class HttpService(Service):
-    """Listens for HTTP."""
-
-    name = "http"
-
-    def __init__(self, sockets: Sockets, where: Address, site: Any, on_failure: Callable[[str], None]) -> None:
-        self.port: ListeningPort | None = None
-        self._sockets = sockets
-        self._where = where
-        self._site = site
-        self._on_failure = on_failure
-
-    def startService(self) -> None:
-        """Listen."""
-        super().startService()
-        try:
-            self.port = self._sockets.listen(self._where, self._site, 512)
-        except CannotListenError as error:
-            self._on_failure(f"cannot answer HTTP on {self._where}: {error.socketError}")
-
-    def stopService(self) -> Any:
-        """Stop listening."""
-        super().stopService()
-        port, self.port = self.port, None
-        return port.stopListening() if port is not None else None
 
 
 def _has_its_id(driver: Driver) -> bool:

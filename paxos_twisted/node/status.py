@@ -1,7 +1,7 @@
 """What a node says of itself: /status, /readyz, and the gauges of /metrics."""
 
 import os
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -12,15 +12,18 @@ from paxos_twisted.formats import NEWEST
 from paxos_twisted.net.faults import format_rule
 from paxos_twisted.net.peers import PeerLinks
 from paxos_twisted.node.assemble import Parts
-from paxos_twisted.observe.events import Events
 from paxos_twisted.observe.http import Reply, as_json, sentence
 from paxos_twisted.observe.metrics import Metrics
-from paxos_twisted.observe.node_api import LearnerStatus, MemberStatus
+from paxos_twisted.observe.node_api import MemberStatus
 from paxos_twisted.observe.state_hash import StateHash
+from paxos_twisted.output import dropped_lines
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.participation import Part
 from paxos_twisted.storage.sqlite_store import SqliteStore
 from paxos_twisted.types import NO_ROUND, NO_SLOT
+
+if TYPE_CHECKING:
+    from paxos_twisted.node.service import NodeService
 
 
 def not_ready(parts: Parts | None) -> str | None:
@@ -52,19 +55,17 @@ def _troubles(links: PeerLinks) -> str:
     return f" ({'; '.join(told)})" if told else ""
 
 
-def status(
-    *,
-    config: Config,
-    uptime_s: float,
-    parts: Parts,
-    store: SqliteStore,
-    events: Events,
-    findings: list[str],
-    state_hash: StateHash,
-    learner: LearnerStatus | None,
-    since_ms: dict[str, int],
-) -> dict[str, Any]:
-    """The JSON of /status: what driver and engine say of themselves, and what only the shell knows."""
+def status(node: "NodeService") -> Any:
+    """The JSON of /status, or a Deferred of it."""
+    parts = node.parts
+    if parts is None:
+        return {"cluster": node.config.shared.cluster, "node": node.node, "pid": os.getpid(), "ready": False}
+    return parts.hasher.get(may_begin=not parts.clients.arrivals.is_held).addCallback(_status, node, parts)
+
+
+def _status(state_hash: StateHash, node: "NodeService", parts: Parts) -> dict[str, Any]:
+    """What driver and engine say of themselves, and what only the shell knows."""
+    config, store = node.config, node.store
     driver, links, clients = parts.driver, parts.links, parts.clients
     found = driver.status()
     peers: dict[str, dict[str, Any]] = found.get("peers", {})
@@ -87,7 +88,7 @@ def status(
         "node": driver.node,
         "version": paxos_twisted.__version__,
         "pid": os.getpid(),
-        "uptime_s": round(uptime_s, 3),
+        "uptime_s": round(node.reactor.seconds() - node.started_s, 3),
         **found,
         "leader_address": found["leader_address"] or "",
         "ready": why_not is None,
@@ -100,7 +101,7 @@ def status(
             "free_bytes": store.metrics.free_bytes,
         },
         "clients": len(clients.streams),
-        "leader_changes": events.leader_changes,
+        "leader_changes": node.events.leader_changes,
         "state_hash": {"slot": state_hash.slot, "digest": state_hash.digest, "coverage": state_hash.coverage},
         "faults": None if links.faults is None else [format_rule(rule) for rule in links.faults.rules],
         "identity": driver.participation.identity,
@@ -110,9 +111,9 @@ def status(
         "settings": config.shared.digest_without_members(),
         "rescue": driver.participation.standing.rescue,
         "members": _members(config, driver),
-        "since_ms": since_ms,
-        "learner": learner,
-        "findings": [*findings, *driver.participation.problems(), *links.rejections()],
+        "since_ms": node.epochs.since_ms(),
+        "learner": node.epochs.learner_status(),
+        "findings": [*node.findings, *driver.participation.problems(), *links.rejections()],
     }
 
 
@@ -135,8 +136,17 @@ def _members(config: Config, driver: Driver) -> list[MemberStatus]:
     ]
 
 
-def refresh(metrics: Metrics, parts: Parts) -> None:
+def refresh(node: "NodeService") -> None:
     """Set the gauges and counters that are cheaper to ask for than to keep. Called before each scrape."""
+    node.metrics.log_lines_dropped = dropped_lines()
+    if node.identity is not None:
+        node.metrics.certificate_end = node.identity.papers.ends_s
+    _refresh_disk(node.metrics, node.store)
+    if node.parts is not None:
+        _refresh_parts(node.metrics, node.parts)
+
+
+def _refresh_parts(metrics: Metrics, parts: Parts) -> None:
     driver, links, clients = parts.driver, parts.links, parts.clients
     node = driver.node
     engine: Any = driver.engine
@@ -168,8 +178,8 @@ def refresh(metrics: Metrics, parts: Parts) -> None:
             metrics.messages_received[name, kind.__name__] = count
 
 
-def refresh_disk(metrics: Metrics, store: SqliteStore) -> None:
-    """The same for the store, which counts in its own thread."""
+def _refresh_disk(metrics: Metrics, store: SqliteStore) -> None:
+    """The store counts in its own thread."""
     stored = store.metrics
     metrics.wal_size = stored.size_bytes + stored.wal_bytes
     metrics.disk_free = stored.free_bytes

@@ -28,6 +28,7 @@ from paxos_twisted.node import watch
 from paxos_twisted.node.extras import NO_EXTRAS, Extras
 from paxos_twisted.node.orders import Orders
 from paxos_twisted.node.service import NodeService, make_node
+from paxos_twisted.node.status import refresh, status
 from paxos_twisted.observe.http import Refusal
 from paxos_twisted.observe.reel import Reels
 from paxos_twisted.storage.directory import first_state
@@ -298,7 +299,7 @@ def test_starting_does_not_block_and_tells_why_it_is_not_ready(cluster: Cluster)
     cluster.start(1, first_start=True)
     assert cluster.nodes[1].ready() == "the node reads its log"
     assert cluster.nodes[1].port is None
-    assert cluster.nodes[1].status()["ready"] is False
+    assert status(cluster.nodes[1])["ready"] is False
 
 
 def test_a_node_may_be_stopped_while_it_starts(cluster: Cluster) -> None:
@@ -661,18 +662,18 @@ def test_status_has_what_tools_read(cluster: Cluster) -> None:
     cluster.start(1, 2, 3, first_start=True)
     cluster.until_ready()
     found: list[dict[str, Any]] = []
-    cluster.nodes[1].status().addCallback(found.append)
+    status(cluster.nodes[1]).addCallback(found.append)
     cluster.pump(lambda: found)
-    (status,) = found
-    assert set(status) >= {
+    (told,) = found
+    assert set(told) >= {
         "cluster", "node", "version", "pid", "uptime_s", "engine", "application", "role", "leader", "leader_address",
         "round", "adu", "applied", "promised_round", "ready", "caught_up", "peers", "disk", "snapshot", "log",
         "sessions", "commands", "clients", "leader_changes", "state_hash", "faults", "findings",
     }  # fmt: skip
-    assert set(status["peers"]["2"]) >= {"up", "suspected", "rtt_ms", "adu", "dropped"}
-    assert status["peers"]["2"]["up"] is True
-    assert status["ready"] is True
-    assert status["state_hash"]["slot"] == status["applied"]
-    assert len(msgspec.json.encode(status)) > 100
-    cluster.nodes[1]._refresh()
+    assert set(told["peers"]["2"]) >= {"up", "suspected", "rtt_ms", "adu", "dropped"}
+    assert told["peers"]["2"]["up"] is True
+    assert told["ready"] is True
+    assert told["state_hash"]["slot"] == told["applied"]
+    assert len(msgspec.json.encode(told)) > 100
+    refresh(cluster.nodes[1])
     assert cluster.nodes[1].metrics.peer_up == {"2": 1, "3": 1}
