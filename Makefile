@@ -94,7 +94,7 @@ bench: $(VENV)/.bench $(VENV)/.peers ## our cluster beside etcd, ZooKeeper and P
 	@$(BIN)/python -m benchmarks.versus $(BENCH)
 
 alone: $(VENV)/.bench ## throughput, round-trip times and CPU per command of our cluster alone
-	@$(BIN)/python -m benchmarks
+	@$(BIN)/python -m benchmarks.versus --systems ours --quick
 
 engines: $(READY) ## Multi-Paxos beside EPaxos: conflicts, thrifty sending, five sites on three continents (ENGINES=--quick)
 	@$(BIN)/python -m benchmarks.engines $(ENGINES)

@@ -16,7 +16,6 @@ import json
 import re
 import subprocess
 import sys
-import tempfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -26,6 +25,7 @@ from rich.console import Console
 
 from benchmarks.measure import machine
 from benchmarks.report import Sheet, show_sheet, table_lines
+from benchmarks.running import scratch, serving
 from benchmarks.sample import Figure, figure
 from paxos_twisted.core.epaxos.quorums import fast_quorum, slow_quorum, thrifty_peers
 from paxos_twisted.lab.local.cluster import LocalCluster
@@ -158,14 +158,11 @@ def measure_conflicts(cluster: LocalCluster, rate: int, requests: int) -> Run:
 def conflicts(directory: Path, nodes: int, rounds: int, requests: int) -> dict[tuple[Variant, int], list[Run]]:
     """All variants at all rates, in turns, each round on fresh clusters."""
     found: dict[tuple[Variant, int], list[Run]] = {}
-    for number in range(rounds):
+    for _ in range(rounds):
         for variant in VARIANTS:
-            folder = directory / f"conflicts-{nodes}-{number}-{VARIANTS.index(variant)}"
-            with LocalCluster.create(
-                folder, nodes=nodes, engine=variant.engine, application="kv", more=variant.config
+            with serving(
+                directory, nodes=nodes, engine=variant.engine, application="kv", more=variant.config
             ) as cluster:
-                cluster.start()
-                cluster.wait_ready()
                 measure_conflicts(cluster, 10, max(requests // 4, 10))  # warm
                 for rate in RATES:
                     found.setdefault((variant, rate), []).append(measure_conflicts(cluster, rate, requests))
@@ -206,10 +203,7 @@ def wide(directory: Path, variant: Variant, rounds: int, requests: int) -> tuple
     if variant.engine != "multipaxos":
         more = more.replace("timeouts:\n  phase1: 2s\n  phase2: 2s\n", "")
         more += WIDE_EPAXOS.format(thrifty=str(variant.thrifty).lower())
-    folder = directory / f"wide-{VARIANTS.index(variant)}"
-    with LocalCluster.create(folder, nodes=len(SITES), engine=variant.engine, application="kv", more=more) as cluster:
-        cluster.start()
-        cluster.wait_ready()
+    with serving(directory, nodes=len(SITES), engine=variant.engine, application="kv", more=more) as cluster:
         leader = cluster.leader() - 1 if variant.engine == "multipaxos" else 0
         rules = delay_rules()
         for node in cluster.members:
@@ -261,8 +255,7 @@ def main(quick: bool, only: str | None, markdown: Path | None) -> None:
     rounds, requests, wide_requests = (1, 60, 5) if quick else (3, 500, 15)
     console = Console()
     sheets: list[Sheet] = []
-    with tempfile.TemporaryDirectory(prefix=".bench-", dir=Path.cwd()) as name:
-        directory = Path(name)
+    with scratch() as directory:
         here = machine(directory)
         console.print(here)
         if only != "wide":

@@ -12,7 +12,6 @@ import os
 import secrets
 import socket
 import struct
-import tempfile
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -29,6 +28,7 @@ from rich.console import Console
 from rich.table import Table
 
 from benchmarks.options import COUNT
+from benchmarks.running import serving
 from benchmarks.sample import figure
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, BankOp, BankSeries
 from paxos_twisted.apps.chat.state_machine import History, Post, Rooms
@@ -39,7 +39,6 @@ from paxos_twisted.core.command import Command, Series
 from paxos_twisted.core.registry import ENGINES
 from paxos_twisted.core.users import ALL, session_id
 from paxos_twisted.identity import my_identity
-from paxos_twisted.lab.local.cluster import LocalCluster
 from paxos_twisted.limits import SERIES_MAX
 from paxos_twisted.net.churn import DEBT_MAX_S, PRICE_S
 from paxos_twisted.types import NodeId
@@ -210,25 +209,19 @@ def main(engine: str, turns: int, only: tuple[str, ...]) -> None:
         kinds = {name: one for name, one in GREED.items() if one.application == application and name in (only or GREED)}
         if not kinds:
             continue
-        with tempfile.TemporaryDirectory(dir=Path.cwd(), prefix=".bench-") as place:
-            cluster = LocalCluster.create(Path(place) / "cluster", engine=engine, application=application)
-            try:
-                cluster.start()
-                cluster.wait_ready()
-                make_certificates(cluster.config, USERS)
-                leading = cluster.leader() if engine != "epaxos" else NodeId(1)
-                for user in USERS:
-                    cluster.apis[leading].order("users", {"kind": "set", "name": user, "rights": [ALL]})
-                leader = cluster.config.node(leading).address
-                address, folder = (leader.host, leader.port), Path(place) / "cluster" / "certs"
-                connect = partial(Client, folder, address, application)
-                client = connect("modest")
-                for at in range(0, len(filling), 20):
-                    client.ask_for_all(filling[at : at + 20])
-                for name, greed in kinds.items():
-                    table.add_row(name, *beside(connect, greed, turns))
-            finally:
-                cluster.kill_all()
+        with serving(None, engine=engine, application=application) as cluster:
+            make_certificates(cluster.config, USERS)
+            leading = cluster.leader() if engine != "epaxos" else NodeId(1)
+            for user in USERS:
+                cluster.apis[leading].order("users", {"kind": "set", "name": user, "rights": [ALL]})
+            leader = cluster.config.node(leading).address
+            address, folder = (leader.host, leader.port), cluster.config.certs
+            connect = partial(Client, folder, address, application)
+            client = connect("modest")
+            for at in range(0, len(filling), 20):
+                client.ask_for_all(filling[at : at + 20])
+            for name, greed in kinds.items():
+                table.add_row(name, *beside(connect, greed, turns))
     Console().print(table)
 
 

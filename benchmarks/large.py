@@ -12,7 +12,6 @@ with what we want.
 
 import compileall
 import shutil
-import tempfile
 import threading
 import time
 from collections.abc import Callable
@@ -27,9 +26,9 @@ import paxos_twisted
 from benchmarks.again import once_more_if_broken_off
 from benchmarks.compiled import Bytes, ragged
 from benchmarks.load import LoadError, run_load
-from benchmarks.options import COUNT, LENGTH, PLACE
-from benchmarks.peers.ours import bank_session
+from benchmarks.options import COUNT, LENGTH, directory_option
 from benchmarks.peers.paxos import SeriesSession, series
+from benchmarks.running import deposit, leader_at, scratch, serving
 from benchmarks.sample import Sample
 from benchmarks.targets import BATCH
 from paxos_twisted.lab.local.cluster import LocalCluster
@@ -65,12 +64,6 @@ class Stage:
         self.connections = connections
         self.name = cluster.config.shared.cluster
 
-    @property
-    def address(self) -> tuple[str, int]:
-        """Of the leader."""
-        address = self.cluster.config.node(self.cluster.leader()).address
-        return address.host, address.port
-
     def status(self, node: NodeId) -> NodeStatus | None:
         """What a node says of itself, if it does."""
         status = self.cluster.statuses()[node]
@@ -78,8 +71,7 @@ class Stage:
 
     def load(self, seconds: float) -> Sample:
         """Single deposits, one at a time on each connection."""
-        where = self.address
-        return run_load(lambda: bank_session(where, 30.0, self.name, 0), self.connections, 1, seconds)
+        return deposit(self.cluster, self.connections, 1, seconds)
 
     def load_while(self, work: Callable[[], object], seconds_min: float) -> tuple[Sample, float]:
         """Load until `work` has ended, and at least for so long. Returns all samples as one, and how long it took.
@@ -117,7 +109,7 @@ class Stage:
 
         def some(first: int) -> int:
             seconds = 0.5 if len(batches) - first < 4 else 2.0
-            dial = partial(SeriesSession, self.address, 30.0, self.name, "bank", batches, first)
+            dial = partial(SeriesSession, leader_at(self.cluster), 30.0, self.name, "bank", batches, first)
             return run_load(dial, 1, 1, seconds).commands
 
         done = 0
@@ -160,18 +152,13 @@ def _say(console: Console, what: str, found: str, target: str, is_met: bool) -> 
 @click.option("--away", default=1_000_000, show_default=True, type=COUNT, help="Commands that a follower misses.")
 @click.option("--seconds", default=10.0, show_default=True, type=LENGTH, help="Length of a load, at least.")
 @click.option("--connections", default=64, show_default=True, type=COUNT)
-@click.option("--directory", type=PLACE, help="Where the nodes write; default: a new folder here.")
+@directory_option
 def main(accounts: int, away: int, seconds: float, connections: int, directory: Path | None) -> None:
     """Measure a cluster with a large state."""
     console = Console()
     # An installed program starts from bytecode; sources that were changed here would be compiled by each node.
     compileall.compile_dir(Path(paxos_twisted.__file__).parent, quiet=1)
-    with (
-        tempfile.TemporaryDirectory(dir=directory or Path.cwd(), prefix=".bench-") as place,
-        LocalCluster.create(Path(place) / "cluster", more="security: clear") as cluster,
-    ):
-        cluster.start()
-        cluster.wait_ready()
+    with scratch(directory) as place, serving(place, more="security: clear") as cluster:
         stage = Stage(cluster, connections)
         began = time.monotonic()
         stage.fill(accounts)
@@ -184,9 +171,9 @@ def main(accounts: int, away: int, seconds: float, connections: int, directory: 
         _say(console, "snapshots of all nodes", found, f"at most {P99_GROWTH_MAX:g} times", growth <= P99_GROWTH_MAX)
         _return(console, stage, away, seconds, usual)
         _restart(console, stage)
-        _back_up(console, stage, Path(place) / "backup")
+        _back_up(console, stage, place / "backup")
         cluster.stop(*cluster.members)
-        _restore(console, Path(place) / "backup", Path(place) / "second")
+        _restore(console, place / "backup", place / "second")
 
 
 def _return(console: Console, stage: Stage, away: int, seconds: float, usual: float) -> None:

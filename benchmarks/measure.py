@@ -30,8 +30,8 @@ class Measurement(msgspec.Struct, frozen=True):
     max_ms: float
     server_us: float
     """CPU time of all nodes, microseconds a command."""
-    client_us: float | None
-    """CPU time of the load generator; None: it is in `server_us`, or not known."""
+    client_us: float
+    """The same of the load generator."""
     rss_mb: float
     """Resident memory of all nodes, at the end."""
     written_bytes: float
@@ -82,9 +82,9 @@ def measure(system: System, load: Load, seconds: float) -> Measurement:
     """Put one load on a system that runs.
 
     Raises:
-        LoadError, PeerError, OSError: it did not work.
+        LoadError, ClusterError, OSError: it did not work.
     """
-    marks: list[tuple[Usage, float | None]] = []
+    marks: list[tuple[Usage, float]] = []
 
     def mark() -> None:
         marks.append((usage_of(system.pids()), system.client_cpu_s()))
@@ -93,7 +93,6 @@ def measure(system: System, load: Load, seconds: float) -> Measurement:
         sample = system.load(load, seconds, mark, mark)
     commands = sample.commands * load.batch
     (before, client_before), (after, client_after) = marks
-    client_s = client_after - client_before if client_before is not None and client_after is not None else None
     ranked = sorted(sample.rtts_s)
     return Measurement(
         system=system.name,
@@ -103,7 +102,7 @@ def measure(system: System, load: Load, seconds: float) -> Measurement:
         p99_ms=percentile(ranked, 99) * 1e3,
         max_ms=ranked[-1] * 1e3,
         server_us=(after.cpu_s - before.cpu_s) / commands * 1e6,
-        client_us=None if client_s is None else client_s / commands * 1e6,
+        client_us=(client_after - client_before) / commands * 1e6,
         rss_mb=after.rss_bytes / 1e6,
         written_bytes=(after.written_bytes - before.written_bytes) / commands,
     )

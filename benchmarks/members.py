@@ -9,12 +9,10 @@ machine. With --slow-disk the writes that lie one behind the other count most, a
 """
 
 import shutil
-import tempfile
 import time
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from pathlib import Path
 from statistics import median, quantiles
 
 import click
@@ -23,6 +21,7 @@ from rich.console import Console
 from rich.table import Table
 
 from benchmarks.options import COUNT
+from benchmarks.running import scratch
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp
 from paxos_twisted.core.registry import ENGINES
 from paxos_twisted.core.replicated import ReplicatedState
@@ -122,8 +121,8 @@ def main(engine: str, accounts: int, turns: int, slow_disk: bool, load: bool) ->
         title=f"The longest wait, {engine}, {accounts:,} accounts",
     )
     with (
-        tempfile.TemporaryDirectory(dir=Path.cwd(), prefix=".bench-") as place,
-        LocalCluster.create(Path(place) / "cluster", f=2, engine=engine) as cluster,
+        scratch() as place,
+        LocalCluster.create(place / "cluster", f=2, engine=engine) as cluster,
         ExitStack() as others,
     ):
         fill(cluster, accounts)
@@ -132,7 +131,7 @@ def main(engine: str, accounts: int, turns: int, slow_disk: bool, load: bool) ->
         cluster.start()
         cluster.wait_ready()
         if load:
-            others.enter_context(ClientRun("bankclient", LOAD, cluster.config_path, Path(place) / "load"))
+            others.enter_context(ClientRun("bankclient", LOAD, cluster.config_path, place / "load"))
         for name, waits in measure(cluster, turns).items():
             low, _, high = quantiles(waits, method="inclusive") if len(waits) > 1 else waits * 3
             spread = f"{low:.0f} to {high:.0f}", f"{min(waits):.0f}", f"{max(waits):.0f}"

@@ -23,5 +23,8 @@ LENGTH: Final = _Length(min=0, min_open=True)
 COUNT: Final = click.IntRange(min=1)
 """How many, at least one."""
 
-PLACE: Final = click.Path(exists=True, file_okay=False, writable=True, path_type=Path)
-"""A directory in which something can be written."""
+directory_option: Final = click.option(
+    "--directory",
+    type=click.Path(exists=True, file_okay=False, writable=True, path_type=Path),
+    help="Where the nodes write; default: a new folder here.",
+)

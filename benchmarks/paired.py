@@ -7,7 +7,6 @@ Here it hits all alike, and the median of the ratios tells more. Whoever has no 
 """
 
 import contextlib
-import tempfile
 from pathlib import Path
 from statistics import median, quantiles
 from typing import Final
@@ -17,8 +16,10 @@ from rich.console import Console
 
 from benchmarks.load import Load
 from benchmarks.measure import Measurement, measure
-from benchmarks.options import COUNT, LENGTH, PLACE
+from benchmarks.options import COUNT, LENGTH, directory_option
 from benchmarks.peers.registry import ALL
+from benchmarks.report import Sheet, show_lines
+from benchmarks.running import running
 from benchmarks.sample import number
 from benchmarks.turn import TROUBLE, WARM_UP
 from benchmarks.versus import chosen
@@ -53,7 +54,7 @@ def _ratio(ratios: list[float]) -> str:
 @click.option("--outstanding", default=1, show_default=True, type=COUNT, help="Requests under way, of each.")
 @click.option("--turns", default=40, show_default=True, type=click.IntRange(min=2), help="Turns of each system.")
 @click.option("--seconds", default=0.5, show_default=True, type=LENGTH, help="Length of a turn.")
-@click.option("--directory", type=PLACE, help="Where the nodes write; default: a new folder here.")
+@directory_option
 def main(systems: str, connections: int, outstanding: int, turns: int, seconds: float, directory: Path | None) -> None:
     """Compare systems that run at the same time. The first one is "ours"."""
     console = Console()
@@ -61,22 +62,15 @@ def main(systems: str, connections: int, outstanding: int, turns: int, seconds: 
     for note in notes:
         console.print(note, markup=False)
     load = Load(connections, outstanding)
-    with (
-        tempfile.TemporaryDirectory(dir=directory or Path.cwd(), prefix=".bench-") as place,
-        contextlib.ExitStack() as running,
-    ):
+    with contextlib.ExitStack() as stack:
         try:
             for system in subjects:
-                running.callback(system.stop)
-                home = Path(place) / system.name
-                home.mkdir()
-                system.start(home)
+                stack.enter_context(running(system, directory))
                 measure(system, WARM_UP, min(system.warm_up_s, 3.0))
             found = [[measure(system, load, seconds) for system in subjects] for _ in range(turns)]
         except TROUBLE as error:
             raise click.ClickException(str(error)) from error
-    rows = [COLUMNS, ("---",) * len(COLUMNS), *rows_of([system.title for system in subjects], found)]
-    console.print("\n".join(f"| {' | '.join(row)} |" for row in rows), markup=False, highlight=False, soft_wrap=True)
+    show_lines(Sheet(str(load), COLUMNS, rows_of([system.title for system in subjects], found)), console)
 
 
 if __name__ == "__main__":

@@ -21,9 +21,6 @@ COLOURS = {
     "zookeeper": "#009e73",
     "pysyncobj": "#cc79a7",
     "pysyncobj-memory": "#e69f00",
-    "pysyncobj-journal": "#f0e442",
-    "pysyncobj-inside": "#999999",
-    "pysyncobj-memory-inside": "#000000",
 }
 """Okabe and Ito's, which people who see colours differently can tell apart."""
 

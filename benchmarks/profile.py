@@ -12,7 +12,6 @@ import re
 import shutil
 import subprocess
 import sys
-import tempfile
 from collections import Counter
 from collections.abc import Iterable
 from functools import partial
@@ -24,10 +23,11 @@ from rich.console import Console
 
 from benchmarks.again import once_more_if_broken_off
 from benchmarks.load import Load, run_load
-from benchmarks.options import LENGTH, PLACE
+from benchmarks.options import LENGTH, directory_option
 from benchmarks.peers.ours import Ours
 from benchmarks.peers.system import TIMEOUT_S
 from benchmarks.report import Sheet, table_lines
+from benchmarks.running import running
 from benchmarks.sample import number
 
 RATE_HZ: Final = 500
@@ -198,7 +198,7 @@ def loads_of(_context: click.Context, _option: click.Parameter, text: str) -> li
 @click.option(
     "--seconds", default=10.0, show_default=True, type=LENGTH, help="Length of each of a load's two measurements."
 )
-@click.option("--directory", type=PLACE, help="Where the nodes write; default: a new folder here.")
+@directory_option
 @click.option("--markdown", "page", type=click.Path(path_type=Path), help="Also write the tables to this file.")
 def main(loads: list[tuple[int, int]], seconds: float, directory: Path | None, page: Path | None) -> None:
     """Divide the CPU time of a command among the parts of a node."""
@@ -207,16 +207,12 @@ def main(loads: list[tuple[int, int]], seconds: float, directory: Path | None, p
     if spy is None:
         console.print("py-spy is not installed (dependency group bench): only whole threads are told.")
     system, lines = Ours(3), []
-    with tempfile.TemporaryDirectory(dir=directory or Path.cwd(), prefix=".bench-") as place:
-        try:
-            system.start(Path(place) / "cluster")
-            for connections, outstanding in loads:
-                measure = partial(profile, system, connections, outstanding, seconds, spy, Path(place))
-                sheet = once_more_if_broken_off(measure)
-                lines += ["", f"## {sheet.title}", "", *table_lines(sheet)]
-                console.print("\n".join(lines[-len(sheet.rows) - 4 :]), markup=False, highlight=False, soft_wrap=True)
-        finally:
-            system.stop()
+    with running(system, directory) as place:
+        for connections, outstanding in loads:
+            measure = partial(profile, system, connections, outstanding, seconds, spy, place)
+            sheet = once_more_if_broken_off(measure)
+            lines += ["", f"## {sheet.title}", "", *table_lines(sheet)]
+            console.print("\n".join(lines[-len(sheet.rows) - 4 :]), markup=False, highlight=False, soft_wrap=True)
     if page is not None:
         page.write_text("\n".join(lines) + "\n", encoding="utf-8")
 

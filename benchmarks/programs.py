@@ -13,11 +13,10 @@ import json
 import os
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from threading import Semaphore
 from typing import Any, Final, NamedTuple
@@ -26,15 +25,17 @@ import click
 from rich.console import Console
 
 from benchmarks.load import KEYS, Load
-from benchmarks.options import COUNT, LENGTH, PLACE
+from benchmarks.options import COUNT, LENGTH, directory_option
 from benchmarks.peers.etcd import Etcd
 from benchmarks.peers.ours import Ours, OursEncrypted
-from benchmarks.peers.system import PeerError, WireSystem
+from benchmarks.peers.system import WireSystem
 from benchmarks.peers.zookeeper import ZooKeeper
 from benchmarks.profile import threads_of
-from benchmarks.report import Sheet, table_lines
+from benchmarks.report import Sheet, show_lines, table_lines
+from benchmarks.running import running, scratch
 from benchmarks.sample import figure, percentile
 from benchmarks.usage import usage_of
+from paxos_twisted.lab.world import ClusterError
 
 BANKCLIENT: Final = "from paxos_twisted_client.bankclient import main; main()"
 OURS: Final = [
@@ -85,15 +86,12 @@ def ours(place: Path, seconds: float, rounds: int) -> Costs:
     """`bankclient --bench`, in turns with two clusters: one that is encrypted, and one that is not."""
     systems = {"bankclient": OursEncrypted(3), "bankclient, clear text": Ours(3)}
     costs: Costs = {(name, shown): [] for shown, _, _ in OURS for name in systems}
-    try:
+    with ExitStack() as stack:
         for system in systems.values():
-            system.start(place / system.security)
+            stack.enter_context(running(system, place))
         for shown, thousands, words in OURS * rounds:
             for name, system in systems.items():
                 costs[name, shown].append(_bench(system, int(thousands * 1000 * seconds), words))
-    finally:
-        for system in systems.values():
-            system.stop()
     return costs
 
 
@@ -126,10 +124,7 @@ def other(
 ) -> Costs:  # fmt: skip
     """The same loop around another system's own library, which runs threads of its own."""
     costs: Costs = {(name, str(load)): [] for load in OTHERS}
-    try:
-        home = place / system.name
-        home.mkdir()
-        system.start(home)
+    with running(system, place):
         for load in OTHERS * rounds:
             host, port = system.addresses()[system.leader()]
             write, close = connect(host, port)
@@ -150,15 +145,13 @@ def other(
                     servers / len(rtts) * 1e6,
                 )
             )
-    finally:
-        system.stop()
     return costs
 
 
 def write_for(write: Writer, outstanding: int, seconds: float) -> list[float]:
     """Round-trip times, in seconds, of writes of which so many are always under way.
 
-    Raises PeerError when one fails.
+    Raises ClusterError when one fails.
     """
     rtts: list[float] = []
     failures: list[BaseException] = []
@@ -180,7 +173,7 @@ def write_for(write: Writer, outstanding: int, seconds: float) -> list[float]:
     for _ in range(outstanding):
         free.acquire()
     if failures:
-        raise PeerError(f"a write failed: {failures[0]!r}")
+        raise ClusterError(f"a write failed: {failures[0]!r}")
     return rtts
 
 
@@ -215,14 +208,14 @@ LIBRARIES: Final[list[tuple[str, type[WireSystem], Any]]] = [
 @click.command()
 @click.option("--seconds", default=2.0, show_default=True, type=LENGTH, help="Length of one measurement, roughly.")
 @click.option("--rounds", default=5, show_default=True, type=COUNT, help="Measurements of each load.")
-@click.option("--directory", type=PLACE, help="Where the nodes write; default: a new folder here.")
+@directory_option
 @click.option("--markdown", "page", type=click.Path(path_type=Path), help="Also write the table to this file.")
 def main(seconds: float, rounds: int, directory: Path | None, page: Path | None) -> None:
     """Measure the client programs that people use."""
     os.environ.setdefault("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", "python")  # etcd3's messages are old
     console = Console()
-    with tempfile.TemporaryDirectory(dir=directory or Path.cwd(), prefix=".bench-") as place:
-        costs = ours(Path(place), seconds, rounds)
+    with scratch(directory) as place:
+        costs = ours(place, seconds, rounds)
         for name, kind, connect in LIBRARIES:
             reason = kind.missing()
             with suppress(ImportError):
@@ -233,14 +226,13 @@ def main(seconds: float, rounds: int, directory: Path | None, page: Path | None)
                 console.print(f"Skipped: {reason}", markup=False)
                 continue
             try:
-                costs |= other(kind(3), name, connect, Path(place), seconds, rounds)
-            except PeerError as error:
+                costs |= other(kind(3), name, connect, place, seconds, rounds)
+            except ClusterError as error:
                 console.print(f"{name}: {error}", markup=False)
     sheet = Sheet("Client programs", COLUMNS, [row(*key, measured) for key, measured in costs.items()])
-    lines = table_lines(sheet)
-    console.print("\n".join(lines), markup=False, highlight=False, soft_wrap=True)
+    show_lines(sheet, console)
     if page is not None:
-        page.write_text("\n".join(lines) + "\n", encoding="utf-8")
+        page.write_text("\n".join(table_lines(sheet)) + "\n", encoding="utf-8")
 
 
 if __name__ == "__main__":

@@ -7,7 +7,6 @@ Two clusters differ by more than that. So the same processes work with and witho
 
 import os
 import signal
-import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -17,9 +16,10 @@ from unittest.mock import patch
 import click
 
 from benchmarks.load import Load
-from benchmarks.options import COUNT, LENGTH, PLACE
+from benchmarks.options import COUNT, LENGTH, directory_option
 from benchmarks.peers.ours import Ours
 from benchmarks.profile import threads_of
+from benchmarks.running import running
 from benchmarks.turn import TROUBLE
 
 Turn = Callable[[Callable[[], None]], float]
@@ -57,7 +57,7 @@ def compare(pids: dict[str, int], turn: Turn, turns: int, unit: str) -> None:
 @click.option("--outstanding", default=1, show_default=True, type=COUNT, help="Requests under way, of each.")
 @click.option("--turns", default=100, show_default=True, type=click.IntRange(min=2), help="With, and as many without.")
 @click.option("--seconds", default=0.3, show_default=True, type=LENGTH, help="Length of a turn.")
-@click.option("--directory", type=PLACE, help="Where the nodes write; default: a new folder here.")
+@directory_option
 def main(connections: int, outstanding: int, turns: int, seconds: float, directory: Path | None) -> None:
     """Measure nodes with and without recording."""
     system = Ours(3)
@@ -70,19 +70,15 @@ def main(connections: int, outstanding: int, turns: int, seconds: float, directo
         mark()
         return seconds
 
-    with tempfile.TemporaryDirectory(dir=directory or Path.cwd(), prefix=".bench-") as place:
-        try:
-            with patch.dict(os.environ, PYTHONPATH=str(Path(__file__).with_name("switch"))):
-                system.start(Path(place) / "cluster")
+    try:
+        with patch.dict(os.environ, PYTHONPATH=str(Path(__file__).with_name("switch"))), running(system, directory):
             leader = system.leader()
             nodes = zip(system.cluster.alive(), system.pids(), strict=True)
             pids = {f"node {node}, {'leader' if node == leader else 'follower'}": pid for node, pid in nodes}
             turn(lambda: None)
             compare(pids, turn, turns, "a command" if connections else "a second")
-        except TROUBLE as error:
-            raise click.ClickException(str(error)) from error
-        finally:
-            system.stop()
+    except TROUBLE as error:
+        raise click.ClickException(str(error)) from error
 
 
 if __name__ == "__main__":

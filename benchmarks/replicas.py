@@ -6,8 +6,6 @@ Both clusters of a system run at once, and take turns under each load; the one w
 costs half of what five nodes need more than three did just before or after: the median of these differences.
 """
 
-import contextlib
-import tempfile
 from pathlib import Path
 from statistics import median
 from typing import Final
@@ -17,9 +15,11 @@ from rich.console import Console
 
 from benchmarks.load import Load
 from benchmarks.measure import Measurement, measure
-from benchmarks.options import COUNT, LENGTH, PLACE
+from benchmarks.options import COUNT, LENGTH, directory_option
 from benchmarks.peers.registry import ALL
 from benchmarks.peers.system import System
+from benchmarks.report import Sheet, show_lines
+from benchmarks.running import running
 from benchmarks.sample import number
 from benchmarks.turn import TROUBLE, WARM_UP
 from benchmarks.versus import chosen
@@ -33,7 +33,7 @@ def compare(few: System, many: System, load: Load, slices: int, seconds: float) 
     """Put a load on both in turns, and return the row of the table.
 
     Raises:
-        LoadError, PeerError, OSError: it did not work.
+        LoadError, ClusterError, OSError: it did not work.
     """
     pairs: list[tuple[Measurement, Measurement]] = []
     for _ in range(slices):
@@ -53,7 +53,7 @@ def compare(few: System, many: System, load: Load, slices: int, seconds: float) 
 @click.option("--systems", default="ours,etcd,zookeeper", show_default=True, help=f"Of {', '.join(ALL)}.")
 @click.option("--slices", default=8, show_default=True, type=COUNT, help="Turns of each cluster under each load.")
 @click.option("--seconds", default=0.5, show_default=True, type=LENGTH, help="Length of a turn.")
-@click.option("--directory", type=PLACE, help="Where the nodes write; default: a new folder here.")
+@directory_option
 def main(systems: str, slices: int, seconds: float, directory: Path | None) -> None:
     """Measure what a replica costs. CPU time is that of all nodes, for each command."""
     console = Console()
@@ -61,23 +61,16 @@ def main(systems: str, slices: int, seconds: float, directory: Path | None) -> N
     large, _ = chosen(systems, MANY)
     for note in notes:
         console.print(note, markup=False)
-    rows: list[tuple[str, ...]] = [COLUMNS, ("---",) * len(COLUMNS)]
+    rows = []
     for few, many in zip(small, large, strict=True):
-        with (
-            tempfile.TemporaryDirectory(dir=directory or Path.cwd(), prefix=".bench-") as place,
-            contextlib.ExitStack() as running,
-        ):
-            try:
+        try:
+            with running(few, directory), running(many, directory):
                 for cluster in (few, many):
-                    running.callback(cluster.stop)
-                    home = Path(place) / str(cluster.nodes)
-                    home.mkdir()
-                    cluster.start(home)
                     measure(cluster, WARM_UP, min(cluster.warm_up_s, 3.0))
                 rows += [compare(few, many, load, slices, seconds) for load in LOADS]
-            except TROUBLE as error:
-                console.print(f"{few.title} was broken off: {error}", markup=False)
-    console.print("\n".join(f"| {' | '.join(row)} |" for row in rows), markup=False, highlight=False, soft_wrap=True)
+        except TROUBLE as error:
+            console.print(f"{few.title} was broken off: {error}", markup=False)
+    show_lines(Sheet("Replicas", COLUMNS, rows), console)
 
 
 if __name__ == "__main__":

@@ -9,9 +9,8 @@ from rich.table import Table
 from benchmarks.load import Load
 from benchmarks.measure import Measurement, Results
 from benchmarks.sample import figure, number
-from benchmarks.targets import judge
+from benchmarks.targets import OURS, VALUES, judge
 
-OURS = "ours"
 OUR_SYSTEMS = (OURS, "ours-kv")
 
 
@@ -23,7 +22,7 @@ class Sheet(NamedTuple):
     rows: list[tuple[str, ...]]
 
 
-COLUMNS: dict[str, Callable[[Measurement], float | None]] = {
+COLUMNS: dict[str, Callable[[Measurement], float]] = {
     "commands/s": lambda m: m.throughput,
     "p50 ms": lambda m: m.p50_ms,
     "p99 ms": lambda m: m.p99_ms,
@@ -37,13 +36,6 @@ COLUMNS: dict[str, Callable[[Measurement], float | None]] = {
 
 LOAD = "load"
 CAPTION = "load: connections × outstanding; CPU µs and disk bytes: per command, server µs of all nodes; RSS: all nodes"
-
-RATIOS: dict[str, Callable[[Measurement], float]] = {
-    "throughput": lambda m: m.throughput,
-    "server CPU": lambda m: m.server_us,
-    "p50": lambda m: m.p50_ms,
-    "p99": lambda m: m.p99_ms,
-}
 
 
 def sheets(results: Results) -> list[Sheet]:
@@ -101,7 +93,7 @@ def ratio_sheet(results: Results) -> Sheet:
             cells.append("–" if theirs is None else " · ".join(_ratios(groups[load, OURS], theirs)))
         rows.append((str(load), *cells))
     heads = tuple(f"against {other.title}" for other in others)
-    return Sheet(f"Ours divided by theirs: {' · '.join(RATIOS)}", (LOAD, *heads), rows)
+    return Sheet(f"Ours divided by theirs: {' · '.join(VALUES)}", (LOAD, *heads), rows)
 
 
 def target_sheet(results: Results) -> Sheet:
@@ -173,6 +165,11 @@ def table_lines(sheet: Sheet) -> list[str]:
     return ["| " + " | ".join(row) + " |" for row in rows]
 
 
+def show_lines(sheet: Sheet, console: Console) -> None:
+    """Print them, to be copied."""
+    console.print("\n".join(table_lines(sheet)), markup=False, highlight=False, soft_wrap=True)
+
+
 def _preface(results: Results) -> list[str]:
     lines = list(results.setting)
     for subject in results.subjects:
@@ -200,12 +197,10 @@ def _title(results: Results, system: str) -> str:
 
 
 def _figures(runs: Sequence[Measurement]) -> Iterable[str]:
-    for value in COLUMNS.values():
-        values = [found for found in map(value, runs) if found is not None]
-        yield str(figure(values)) if values else "–"
+    return (str(figure([value(run) for run in runs])) for value in COLUMNS.values())
 
 
 def _ratios(ours: Sequence[Measurement], theirs: Sequence[Measurement]) -> Iterable[str]:
-    for value in RATIOS.values():
+    for value in VALUES.values():
         base = figure([value(run) for run in theirs]).median
         yield f"{number(figure([value(run) for run in ours]).median / base)}×" if base else "–"

@@ -10,9 +10,9 @@ which tells what its age has cost and takes two and a half minutes more.
 """
 
 import statistics
-import tempfile
 import time
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -20,10 +20,8 @@ import click
 from rich.console import Console
 
 from benchmarks.again import once_more_if_broken_off
-from benchmarks.load import run_load
-from benchmarks.options import COUNT, LENGTH, PLACE
-from benchmarks.peers.ours import bank_session
-from benchmarks.sample import Sample
+from benchmarks.options import COUNT, LENGTH, directory_option
+from benchmarks.running import deposit, serving
 from benchmarks.usage import disk_bytes, usage_of
 from paxos_twisted.lab.local.cluster import LocalCluster
 from paxos_twisted.observe.node_api import NodeStatus
@@ -95,14 +93,7 @@ def measure(
     cluster: LocalCluster, connections: int, outstanding: int, seconds: float = PORTION_S
 ) -> tuple[int, Portion]:
     """One portion: how many commands it had, and the rest."""
-    name = cluster.config.shared.cluster
-
-    def load() -> Sample:
-        address = cluster.config.node(cluster.leader()).address
-        where = (address.host, address.port)
-        return run_load(lambda: bank_session(where, 30.0, name, 0), connections, outstanding, seconds)
-
-    sample = once_more_if_broken_off(load)
+    sample = once_more_if_broken_off(partial(deposit, cluster, connections, outstanding, seconds))
     return sample.commands, Portion(
         sample.throughput,
         sample.percentile_ms(50),
@@ -112,11 +103,9 @@ def measure(
     )
 
 
-def beside_a_fresh_one(cluster: LocalCluster, place: Path, connections: int, outstanding: int) -> list[float]:
+def beside_a_fresh_one(cluster: LocalCluster, connections: int, outstanding: int) -> list[float]:
     """Load the cluster and a fresh one in turns: for each turn, its throughput divided by that of the fresh one."""
-    with LocalCluster.create(place, more="security: clear") as fresh:
-        fresh.start()
-        fresh.wait_ready()
+    with serving(cluster.directory.parent, more="security: clear") as fresh:
         measure(fresh, connections, outstanding)  # warm
         throughputs = [
             [measure(each, connections, outstanding, TURN_S)[1].throughput for each in (cluster, fresh)]
@@ -132,16 +121,11 @@ def beside_a_fresh_one(cluster: LocalCluster, place: Path, connections: int, out
 @click.option(
     "--outstanding", default=100, show_default=True, type=COUNT, help="Requests under way on each connection."
 )
-@click.option("--directory", type=PLACE, help="Where the nodes write; default: a new folder here.")
+@directory_option
 def main(commands: int, seconds: float, connections: int, outstanding: int, directory: Path | None) -> None:
     """Load a cluster of three for long and watch its memory and disk."""
     console = Console()
-    with (
-        tempfile.TemporaryDirectory(dir=directory or Path.cwd(), prefix=".bench-") as place,
-        LocalCluster.create(Path(place) / "cluster", more="security: clear") as cluster,
-    ):
-        cluster.start()
-        cluster.wait_ready()
+    with serving(directory, more="security: clear") as cluster:
         console.print(line("commands", HEADINGS), soft_wrap=True)
         portions: list[Portion] = []
         done, begin = 0, time.monotonic()
@@ -156,9 +140,7 @@ def main(commands: int, seconds: float, connections: int, outstanding: int, dire
         console.print(
             f"{done:,} commands in {time.monotonic() - begin:,.0f} s; the leader was elected {changes} time(s)"
         )
-        low, middle, high = statistics.quantiles(
-            beside_a_fresh_one(cluster, Path(place) / "fresh", connections, outstanding)
-        )
+        low, middle, high = statistics.quantiles(beside_a_fresh_one(cluster, connections, outstanding))
         console.print(
             f"in turns with a fresh cluster: {middle:.2f} × its throughput (half of the turns: {low:.2f} – {high:.2f})",
             soft_wrap=True,

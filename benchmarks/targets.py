@@ -17,8 +17,8 @@ NAMES: Final = {ETCD: "etcd", ZOOKEEPER: "ZooKeeper", PYSYNCOBJ: "PySyncObj", PY
 
 CPU, THROUGHPUT, P50, P99 = "server CPU", "throughput", "p50", "p99"
 VALUES: Final[dict[str, Callable[[Measurement], float]]] = {
-    CPU: lambda m: m.server_us,
     THROUGHPUT: lambda m: m.throughput,
+    CPU: lambda m: m.server_us,
     P50: lambda m: m.p50_ms,
     P99: lambda m: m.p99_ms,
 }

@@ -10,12 +10,13 @@ import msgspec
 from benchmarks.load import Load, LoadError
 from benchmarks.measure import Outage, Results, Turn, measure
 from benchmarks.outage import OutageError
-from benchmarks.peers.system import PeerError, System
+from benchmarks.peers.system import System
 from benchmarks.usage import disk_bytes
+from paxos_twisted.lab.world import ClusterError
 
 WARM_UP = Load(64, 1)
 
-TROUBLE = (LoadError, OutageError, PeerError, OSError)
+TROUBLE = (LoadError, OutageError, ClusterError, OSError)
 
 
 class Plan(NamedTuple):

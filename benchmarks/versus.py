@@ -8,10 +8,8 @@ and, behind ±, half the distance between the lowest and the highest. A system t
 sentence. The whole is bounded: no turn is begun that would not end in time.
 """
 
-import resource
 import shlex
 import sys
-import tempfile
 import time
 from pathlib import Path
 
@@ -22,13 +20,15 @@ from rich.console import Console
 from benchmarks.compiled import how
 from benchmarks.load import Load
 from benchmarks.measure import Results, Subject, machine
-from benchmarks.options import COUNT, LENGTH, PLACE
+from benchmarks.options import COUNT, LENGTH, directory_option
 from benchmarks.peers.registry import ALL
 from benchmarks.peers.system import System
 from benchmarks.plots import draw
 from benchmarks.report import markdown, show
+from benchmarks.running import scratch
 from benchmarks.targets import BATCHES
 from benchmarks.turn import Plan, take_turn
+from paxos_twisted.process import allow_files
 
 LOADS = [Load(*shape) for shape in ((1, 1), (8, 1), (64, 1), (256, 1), (1000, 1), (8, 32), (10, 100))]
 READS = [Load(*shape, reads=reads) for reads in (10, 9) for shape in ((1, 1), (64, 1), (256, 1), (8, 32))]
@@ -76,9 +76,9 @@ def compare(systems: list[System], plan: Plan, place: Path, results: Results, co
                 results.notes.append(f"The time was up after {turn} of {plan.rounds * len(systems)} turns.")
                 return
             turn_began = time.monotonic()
-            with tempfile.TemporaryDirectory(dir=place, ignore_cleanup_errors=True) as directory:
+            with scratch(place) as directory:
                 name = f"{systems[which].title}, round {round_ + 1} of {plan.rounds}"
-                take_turn(systems[which], plan, Path(directory), results, status.update, name)
+                take_turn(systems[which], plan, directory, results, status.update, name)
             took = time.monotonic() - turn_began
             console.print(f"{name}: {took:.0f} s", highlight=False)
             longest = max(longest, took)
@@ -91,7 +91,7 @@ def compare(systems: list[System], plan: Plan, place: Path, results: Results, co
 @click.option("--seconds", type=LENGTH, help="Length of one measurement.")
 @click.option("--rounds", type=COUNT, help="Turns of each system.")
 @click.option("--limit", type=LENGTH, help="Minutes after which no turn is begun.")
-@click.option("--directory", type=PLACE, help="Where the nodes write; default: a new folder here.")
+@directory_option
 @click.option("--markdown", "page", type=click.Path(path_type=Path), help="Also write the tables to this file.")
 @click.option("--json", "data", type=click.Path(path_type=Path), help="Also write every measurement to this file.")
 @click.option("--plots", type=click.Path(path_type=Path), help="Also draw plots into this directory.")
@@ -114,9 +114,8 @@ def main(
     )
     here, notes = chosen(systems, nodes)
     console = Console() if sys.stdout.isatty() else Console(width=200)
-    _raise_descriptors()
-    # Not under /tmp: that may be memory, where a sync costs nothing.
-    with tempfile.TemporaryDirectory(dir=directory or Path.cwd(), prefix=".bench-") as place:
+    allow_files(DESCRIPTORS)
+    with scratch(directory) as place:
         method = (
             f"{nodes} nodes each on one machine; closed loop, median ± half the range of {plan.rounds} × "
             f"{plan.seconds:g} s each, systems in turns"
@@ -124,7 +123,7 @@ def main(
         results = Results(
             setting=[
                 shlex.join(["python", "-m", "benchmarks.versus", *sys.argv[1:]]),
-                machine(Path(place)),
+                machine(place),
                 method,
                 how(),
             ],
@@ -134,7 +133,7 @@ def main(
         for note in notes:
             console.print(note, markup=False)
         try:
-            compare(here, plan, Path(place), results, console)
+            compare(here, plan, place, results, console)
         except KeyboardInterrupt:
             results.notes.append("Broken off by hand.")
     show(results, console)
@@ -144,14 +143,6 @@ def main(
         data.write_bytes(msgspec.json.format(msgspec.json.encode(results)) + b"\n")
     if plots is not None:
         console.print(draw(results, plots), markup=False)
-
-
-def _raise_descriptors() -> None:
-    """Let us and the nodes that we start have as many open sockets as a thousand clients need."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = DESCRIPTORS if hard == resource.RLIM_INFINITY else min(DESCRIPTORS, hard)
-    if soft != resource.RLIM_INFINITY and soft < wanted:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
 if __name__ == "__main__":

@@ -4,14 +4,16 @@ import shlex
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
+from abc import abstractmethod
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from signal import SIGKILL
 from typing import TypeVar
 
-from benchmarks.peers.system import READY_S, PeerError
+from benchmarks.peers.system import READY_S, System
 from benchmarks.usage import usage_of
 from paxos_twisted.lab.local.processes import GONE, Process, spawn
+from paxos_twisted.lab.world import ClusterError
 
 GONE_S = 10.0
 """A killed process takes a moment to let go of its memory."""
@@ -37,13 +39,13 @@ class Daemons:
         """Start a node.
 
         Raises:
-            PeerError: there is no such program.
+            ClusterError: there is no such program.
         """
         self.command = self.command or shlex.join(command)
         try:
             started = spawn(["benchmarks.execute", *command], self._log(node), dies_with_us=True)
         except OSError as error:
-            raise PeerError(f"cannot start {command[0]}: {error}") from error
+            raise ClusterError(f"cannot start {command[0]}: {error}") from error
         self._children[node] = started
 
     def is_alive(self, node: int) -> bool:
@@ -76,7 +78,7 @@ class Daemons:
         """Ask again and again, until the answer is not None.
 
         Raises:
-            PeerError: it is None for too long, or a process has ended meanwhile.
+            ClusterError: it is None for too long, or a process has ended meanwhile.
         """
         deadline = time.monotonic() + seconds
         while True:
@@ -85,10 +87,10 @@ class Daemons:
                 return answer
             for node, (_, process) in self._children.items():
                 if process.state == GONE:
-                    raise PeerError(f"node {node} has ended:\n{self._log_end(node)}")
+                    raise ClusterError(f"node {node} has ended:\n{self._log_end(node)}")
             if time.monotonic() >= deadline:
                 node = min(self._children)
-                raise PeerError(f"{trouble} after {seconds:g} s; node {node} says:\n{self._log_end(node)}")
+                raise ClusterError(f"{trouble} after {seconds:g} s; node {node} says:\n{self._log_end(node)}")
             time.sleep(POLL_S)
 
     def _log(self, node: int) -> Path:
@@ -97,6 +99,50 @@ class Daemons:
     def _log_end(self, node: int) -> str:
         lines = self._log(node).read_text(encoding="utf-8", errors="replace").splitlines()
         return "\n".join(f"    {line}" for line in lines[-LOG_LINES_SHOWN:])
+
+
+class DaemonSystem(System):
+    """A system whose nodes are such processes."""
+
+    def __init__(self, nodes: int = 3) -> None:
+        super().__init__(nodes)
+        self._directory = Path()
+        self._daemons = Daemons(self._directory)
+
+    def start(self, directory: Path) -> None:
+        self._directory = directory
+        self._daemons = Daemons(directory)
+        for node in self._prepare():
+            self._start(node)
+        self._wait_ready()
+
+    def restart(self, node: int) -> None:
+        self._start(node)
+        self._wait_ready()
+
+    def stop(self) -> None:
+        self._daemons.stop()
+
+    def kill(self, node: int) -> None:
+        self._daemons.kill(node)
+
+    def command(self) -> str:
+        return self._daemons.command
+
+    def pids(self) -> list[int]:
+        return self._daemons.pids()
+
+    @abstractmethod
+    def _prepare(self) -> Iterable[int]:
+        """Choose ports, and write what the nodes need. Returns their numbers."""
+
+    @abstractmethod
+    def _start(self, node: int) -> None:
+        """Start the process of a node."""
+
+    @abstractmethod
+    def _wait_ready(self) -> None:
+        """Until all nodes serve."""
 
 
 def place(ports: Mapping[int, int], node: int) -> str:

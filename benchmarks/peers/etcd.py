@@ -4,18 +4,20 @@ import http.client
 import json
 import shutil
 import subprocess
+from collections.abc import Iterable
 from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
 from benchmarks.compiled import Bytes
 from benchmarks.load import KEYS, Load
-from benchmarks.peers.daemons import PINNED, Daemons, place
+from benchmarks.peers.daemons import PINNED, DaemonSystem, place
 from benchmarks.peers.grpc import GET_HEADERS, PUT_HEADERS, GrpcSession, call, put_message, range_message
-from benchmarks.peers.system import Address, PeerError, WireSystem
+from benchmarks.peers.system import Address, WireSystem
 from paxos_twisted.authority import issue
 from paxos_twisted.identity import read
 from paxos_twisted.lab.local.ports import free_ports
+from paxos_twisted.lab.world import ClusterError
 
 
 @cache
@@ -30,7 +32,7 @@ def _program() -> str | None:
     return str(pinned) if pinned.exists() else shutil.which("etcd")
 
 
-class Etcd(WireSystem):
+class Etcd(DaemonSystem, WireSystem):
     """etcd with its defaults; clients speak gRPC to the leader."""
 
     name = "etcd"
@@ -38,13 +40,6 @@ class Etcd(WireSystem):
     scheme = "http"
     certificate: Path | None = None
     """Of clients."""
-
-    def __init__(self, nodes: int = 3) -> None:
-        super().__init__(nodes)
-        self._daemons = Daemons(Path())
-        self._directory = Path()
-        self._client_ports: dict[int, int] = {}
-        self._peer_ports: dict[int, int] = {}
 
     @classmethod
     def missing(cls) -> str | None:
@@ -65,18 +60,11 @@ class Etcd(WireSystem):
             "Put and linearizable Range over gRPC (HTTP/2, headers indexed), every connection at the leader",
         ]
 
-    def command(self) -> str:
-        return self._daemons.command
-
-    def start(self, directory: Path) -> None:
+    def _prepare(self) -> Iterable[int]:
         ports = free_ports(2 * self.nodes)
         self._client_ports = dict(enumerate(ports[: self.nodes], 1))
         self._peer_ports = dict(enumerate(ports[self.nodes :], 1))
-        self._directory = directory
-        self._daemons = Daemons(directory)
-        for node in self._client_ports:
-            self._start(node)
-        self._wait_ready()
+        return self._client_ports
 
     def _start(self, node: int, *options: str) -> None:
         client, peer = (f"{self.scheme}://{place(ports, node)}" for ports in (self._client_ports, self._peer_ports))
@@ -97,21 +85,8 @@ class Etcd(WireSystem):
         for node in self._client_ports:
             self._daemons.until(partial(self._health, node), f"etcd node {node} is not healthy")
 
-    def stop(self) -> None:
-        self._daemons.stop()
-
-    def restart(self, node: int) -> None:
-        self._start(node)
-        self._wait_ready()
-
     def leader(self) -> int:
         return self._daemons.until(self._who_leads, "etcd has no leader")
-
-    def kill(self, node: int) -> None:
-        self._daemons.kill(node)
-
-    def pids(self) -> list[int]:
-        return self._daemons.pids()
 
     def addresses(self) -> dict[int, Address]:
         return {node: ("127.0.0.1", port) for node, port in self._client_ports.items()}
@@ -146,7 +121,7 @@ class Etcd(WireSystem):
         finally:
             connection.close()
         if not isinstance(answer, dict):
-            raise PeerError(f"etcd answers {path} with {answer!r}")
+            raise ClusterError(f"etcd answers {path} with {answer!r}")
         return answer
 
 

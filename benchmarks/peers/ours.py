@@ -12,9 +12,9 @@ import twisted
 from benchmarks.compiled import Bytes, ragged
 from benchmarks.load import KEYS, Load
 from benchmarks.peers.paxos import OldSession, PaxosSession, SeriesSession, balances, deposits, gets, puts, series
-from benchmarks.peers.system import Address, PeerError, WireSystem
+from benchmarks.peers.system import Address, WireSystem
 from paxos_twisted import __version__
-from paxos_twisted.lab.local.cluster import ClusterError, LocalCluster
+from paxos_twisted.lab.local.cluster import LocalCluster
 from paxos_twisted.types import NodeId
 
 CLUSTER = "bench"
@@ -93,15 +93,12 @@ class Ours(WireSystem):
         return self._cluster
 
     def start(self, directory: Path) -> None:
-        try:
-            more = f"security: {self.security}"
-            self._cluster = LocalCluster.create(
-                directory, f=self.nodes // 2, name=CLUSTER, application=self.application, more=more
-            )
-            self._cluster.start()
-            self._cluster.wait_ready()
-        except ClusterError as error:
-            raise PeerError(str(error)) from error
+        more = f"security: {self.security}"
+        self._cluster = LocalCluster.create(
+            directory, f=self.nodes // 2, name=CLUSTER, application=self.application, more=more
+        )
+        self._cluster.start()
+        self._cluster.wait_ready()
 
     def stop(self) -> None:
         if self._cluster is not None:
@@ -109,17 +106,11 @@ class Ours(WireSystem):
             self._cluster = None
 
     def restart(self, node: int) -> None:
-        try:
-            self.cluster.start(NodeId(node))
-            self.cluster.wait_ready()
-        except ClusterError as error:
-            raise PeerError(str(error)) from error
+        self.cluster.start(NodeId(node))
+        self.cluster.wait_ready()
 
     def leader(self) -> int:
-        try:
-            return self.cluster.leader()
-        except ClusterError as error:
-            raise PeerError(str(error)) from error
+        return self.cluster.leader()
 
     def kill(self, node: int) -> None:
         self.cluster.kill(NodeId(node))

@@ -6,40 +6,31 @@ import platform
 import socket
 import sys
 import time
-from collections.abc import Callable
-from pathlib import Path
+from collections.abc import Callable, Iterable
 from typing import ClassVar
 
 import msgspec
 
 from benchmarks.load import KEYS, Load, LoadError
 from benchmarks.outage import AFTER, BEFORE_S, CLIENTS, LIMIT_S, OutageError, gap_s
-from benchmarks.peers.daemons import Daemons, place
-from benchmarks.peers.system import READY_S, PeerError, System
+from benchmarks.peers.daemons import DaemonSystem, place
+from benchmarks.peers.system import READY_S
 from benchmarks.sample import Sample
 from paxos_twisted.lab.local.ports import free_ports
+from paxos_twisted.lab.world import ClusterError
 
 PATIENCE_S = 30.0
 APART = 0
-"""Number of the client's node that has no vote, where there is one."""
+"""Number of the client's node that has no vote."""
 
 
-class PySyncObjSynced(System):
+class PySyncObjSynced(DaemonSystem):
     """A replicated dictionary; the journal is synced before it is spoken of, as in the other systems."""
 
     has_reads = False  # its clients read what the node at hand holds, without asking anybody
     name = "pysyncobj"
     title = "PySyncObj (synced)"
     durability: ClassVar[str] = "synced"
-    has_client_node: ClassVar[bool] = True
-    """Whether the calls come from a process of their own, as in the other systems, or from inside the leader's."""
-
-    def __init__(self, nodes: int = 3) -> None:
-        super().__init__(nodes)
-        self._daemons = Daemons(Path())
-        self._directory = Path()
-        self._ports: dict[int, int] = {}
-        self._controls: dict[int, int] = {}
 
     @classmethod
     def missing(cls) -> str | None:
@@ -53,34 +44,24 @@ class PySyncObjSynced(System):
     def settings(self) -> list[str]:
         kept = {
             "synced": "journal file, synced by us before a node speaks for it: PySyncObj itself never syncs it",
-            "journal": "journal file as PySyncObj keeps it: never synced, lost with the power",
             "memory": "nothing is written to disk",
         }[self.durability]
-        caller = (
-            "calls from one client process, which is a node without a vote"
-            if self.has_client_node
-            else "calls from inside the leader's process, without any network: its CPU time includes the client's"
-        )
         return [
             kept,
             "appendEntriesPeriod=5 ms (the default, 100 ms, makes every single command wait that long)",
-            f"ReplDict.set with callbacks; {caller}; connections × outstanding = commands in flight",
+            "ReplDict.set with callbacks; calls from one client process, which is a node without a vote",
+            "connections × outstanding = commands in flight",
         ]
 
-    def command(self) -> str:
-        return self._daemons.command
-
-    def start(self, directory: Path) -> None:
-        count = self.nodes + self.has_client_node
-        ports = free_ports(self.nodes + count)
-        self._directory = directory
-        self._daemons = Daemons(directory)
+    def _prepare(self) -> Iterable[int]:
+        ports = free_ports(2 * self.nodes + 1)
         self._ports = dict(enumerate(ports[: self.nodes], 1))
-        nodes = [*self._ports, *([APART] if self.has_client_node else [])]
-        self._controls = dict(zip(nodes, ports[self.nodes :], strict=True))
-        for node in nodes:
-            (directory / f"n{node}").mkdir()
-            self._start(node)
+        self._controls = dict(zip([*self._ports, APART], ports[self.nodes :], strict=True))
+        for node in self._controls:
+            (self._directory / f"n{node}").mkdir()
+        return self._controls
+
+    def _wait_ready(self) -> None:
         self.leader()
 
     def _start(self, node: int) -> None:
@@ -90,30 +71,19 @@ class PySyncObjSynced(System):
         module = "benchmarks.peers.pysyncobj_node"
         self._daemons.start(node, [sys.executable, "-m", module, self.durability, where, control, own, *others])
 
-    def stop(self) -> None:
-        self._daemons.stop()
-
-    def restart(self, node: int) -> None:
-        self._start(node)
-        self.leader()
-
     def leader(self) -> int:
         return self._daemons.until(self._agreed_leader, "PySyncObj has no leader")
-
-    def kill(self, node: int) -> None:
-        self._daemons.kill(node)
 
     def pids(self) -> list[int]:
         return self._daemons.pids(besides=APART)
 
-    def client_cpu_s(self) -> float | None:
-        return self._daemons.cpu_s(APART) if self.has_client_node else None
+    def client_cpu_s(self) -> float:
+        return self._daemons.cpu_s(APART)
 
     def load(self, load: Load, seconds: float, at_start: Callable[[], None], at_end: Callable[[], None]) -> Sample:
-        node = APART if self.has_client_node else self.leader()
         at_start()
         report = self._order(
-            node,
+            APART,
             {
                 "kind": "load",
                 "loops": load.connections * load.outstanding,
@@ -130,9 +100,8 @@ class PySyncObjSynced(System):
 
     def outage(self) -> float:
         leader = self.leader()
-        follower = APART if self.has_client_node else next(node for node in self._ports if node != leader)
         order = {"kind": "outage", "loops": CLIENTS, "seconds": LIMIT_S, "after": AFTER}
-        with self._connection(follower, LIMIT_S + READY_S) as connection:
+        with self._connection(APART, LIMIT_S + READY_S) as connection:
             connection.sendall(msgspec.json.encode(order) + b"\n")
             time.sleep(BEFORE_S)
             died_at = time.perf_counter()
@@ -179,7 +148,7 @@ def _read(connection: socket.socket) -> _Report:
     with connection.makefile("rb") as file:
         line = file.readline()
     if not line:
-        raise PeerError("a PySyncObj node has ended in the middle of an order")
+        raise ClusterError("a PySyncObj node has ended in the middle of an order")
     return msgspec.json.decode(line, type=_Report)
 
 
@@ -189,27 +158,3 @@ class PySyncObjMemory(PySyncObjSynced):
     name = "pysyncobj-memory"
     title = "PySyncObj (memory)"
     durability = "memory"
-
-
-class PySyncObjJournal(PySyncObjSynced):
-    """With the journal as the library keeps it."""
-
-    name = "pysyncobj-journal"
-    title = "PySyncObj (journal)"
-    durability = "journal"
-
-
-class PySyncObjInside(PySyncObjSynced):
-    """Synced; called by the leader itself."""
-
-    name = "pysyncobj-inside"
-    title = "PySyncObj (synced, inside)"
-    has_client_node = False
-
-
-class PySyncObjMemoryInside(PySyncObjMemory):
-    """Without a journal; called by the leader itself."""
-
-    name = "pysyncobj-memory-inside"
-    title = "PySyncObj (memory, inside)"
-    has_client_node = False

@@ -2,8 +2,7 @@
 
 DURABILITY:
     memory   no journal: what PySyncObj does when no file is named.
-    journal  its journal file: memory-mapped, never synced. A killed process loses nothing, a power failure does.
-    synced   the journal, synced before anything is said that speaks for it: the durability of the other systems.
+    synced   its journal file, synced before anything is said that speaks for it, as in the other systems.
 
 PySyncObj's Python API is the only protocol it has: a process that writes is a node itself (SELF `-`: one without a
 vote). So the closed loops run inside a node: orders come in on the local port CONTROL, JSON, one a line, and so go
@@ -23,7 +22,7 @@ from pysyncobj.batteries import ReplDict
 from pysyncobj.poller import POLL_EVENT_TYPE
 from pysyncobj.transport import TCPTransport
 
-MEMORY, JOURNAL, SYNCED = "memory", "journal", "synced"
+MEMORY, SYNCED = "memory", "synced"
 NO_VOTE = "-"
 
 PERIOD_S = 0.005

@@ -3,10 +3,7 @@
 from benchmarks.peers.etcd import Etcd, EtcdEncrypted
 from benchmarks.peers.ours import Ours, OursEncrypted, OursKv, OursOld
 from benchmarks.peers.pysyncobj import (
-    PySyncObjInside,
-    PySyncObjJournal,
     PySyncObjMemory,
-    PySyncObjMemoryInside,
     PySyncObjSynced,
 )
 from benchmarks.peers.system import System
@@ -24,8 +21,5 @@ ALL: dict[str, type[System]] = {
         ZooKeeper,
         PySyncObjSynced,
         PySyncObjMemory,
-        PySyncObjJournal,
-        PySyncObjInside,
-        PySyncObjMemoryInside,
     )
 }

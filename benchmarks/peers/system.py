@@ -21,10 +21,6 @@ WRITTEN_IN_TURN = 13
 Address = tuple[str, int]
 
 
-class PeerError(Exception):
-    """The system did not do what was asked. The text is a sentence."""
-
-
 class System(ABC):
     """The nodes of one system, numbered from 1. `start` … `stop` may be repeated."""
 
@@ -68,7 +64,7 @@ class System(ABC):
         """Start the nodes, which keep everything below `directory` (empty), and wait until they serve.
 
         Raises:
-            PeerError: they do not.
+            ClusterError: they do not.
         """
 
     @abstractmethod
@@ -80,7 +76,7 @@ class System(ABC):
         """Start a killed node again, and wait until all nodes serve.
 
         Raises:
-            PeerError: they do not.
+            ClusterError: they do not.
         """
 
     @abstractmethod
@@ -88,7 +84,7 @@ class System(ABC):
         """Wait until a node leads.
 
         Raises:
-            PeerError: none does.
+            ClusterError: none does.
         """
 
     @abstractmethod
@@ -100,15 +96,15 @@ class System(ABC):
         """Of the nodes that live."""
 
     @abstractmethod
-    def client_cpu_s(self) -> float | None:
-        """CPU time of the load generator so far; None: it cannot be told from that of a node."""
+    def client_cpu_s(self) -> float:
+        """CPU time of the load generator so far."""
 
     @abstractmethod
     def load(self, load: Load, seconds: float, at_start: Callable[[], None], at_end: Callable[[], None]) -> Sample:
         """A closed loop on the leader, see `benchmarks.load.run_load`.
 
         Raises:
-            LoadError, OSError, PeerError: it did not work.
+            LoadError, OSError, ClusterError: it did not work.
         """
 
     @abstractmethod
@@ -116,7 +112,7 @@ class System(ABC):
         """Kill the leader under load; the longest gap of a client in seconds, see `benchmarks.outage`.
 
         Raises:
-            OutageError, PeerError: it did not work.
+            OutageError, ClusterError: it did not work.
         """
 
 

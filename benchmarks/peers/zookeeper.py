@@ -3,16 +3,18 @@
 import shutil
 import socket
 import subprocess
+from collections.abc import Iterable
 from contextlib import closing
 from functools import cache, partial
 from pathlib import Path
 
 from benchmarks.compiled import Bytes
 from benchmarks.load import KEYS, Load, LoadError
-from benchmarks.peers.daemons import PINNED, Daemons
+from benchmarks.peers.daemons import PINNED, DaemonSystem
 from benchmarks.peers.jute import JuteSession, get_data_body, set_data_body
-from benchmarks.peers.system import TIMEOUT_S, Address, PeerError, WireSystem
+from benchmarks.peers.system import TIMEOUT_S, Address, WireSystem
 from paxos_twisted.lab.local.ports import free_ports
+from paxos_twisted.lab.world import ClusterError
 
 JAR = Path("/usr/share/java/zookeeper.jar")
 LOGGING = Path("/etc/zookeeper/conf_example")
@@ -33,18 +35,12 @@ def _class_path() -> str | None:
     return f"{LOGGING}:{JAR}" if JAR.exists() else None
 
 
-class ZooKeeper(WireSystem):
+class ZooKeeper(DaemonSystem, WireSystem):
     """ZooKeeper as Debian starts it; clients speak its own protocol to the leader."""
 
     name = "zookeeper"
     title = "ZooKeeper"
     warm_up_s = 8.0  # until the JVM has compiled what is hot
-
-    def __init__(self, nodes: int = 3) -> None:
-        super().__init__(nodes)
-        self._daemons = Daemons(Path())
-        self._directory = Path()
-        self._ports: dict[int, int] = {}
 
     @classmethod
     def missing(cls) -> str | None:
@@ -65,13 +61,12 @@ class ZooKeeper(WireSystem):
             "setData and getData of existing nodes in its own protocol, every connection at the leader",
         ]
 
-    def command(self) -> str:
-        return self._daemons.command
-
     def start(self, directory: Path) -> None:
+        super().start(directory)
+        self._create()
+
+    def _prepare(self) -> Iterable[int]:
         ports = free_ports(3 * self.nodes)
-        self._directory = directory
-        self._daemons = Daemons(directory)
         self._ports = dict(enumerate(ports[: self.nodes], 1))
         servers = [
             f"server.{node}=127.0.0.1:{quorum}:{election}"
@@ -80,7 +75,7 @@ class ZooKeeper(WireSystem):
             )
         ]
         for node, port in self._ports.items():
-            place = directory / f"n{node}"
+            place = self._directory / f"n{node}"
             place.mkdir()
             (place / "myid").write_text(f"{node}\n", encoding="ascii")
             lines = [
@@ -89,9 +84,7 @@ class ZooKeeper(WireSystem):
                 *("maxClientCnxns=0", "admin.enableServer=false", *servers),
             ]
             (place / "zoo.cfg").write_text("\n".join(lines) + "\n", encoding="utf-8")
-            self._start(node)
-        self._wait_ready()
-        self._create()
+        return self._ports
 
     def _start(self, node: int) -> None:
         place = self._directory / f"n{node}"
@@ -110,7 +103,7 @@ class ZooKeeper(WireSystem):
             try:
                 session.create(PATHS, b"v" * 16)
             except (LoadError, OSError) as error:
-                raise PeerError(f"the nodes cannot be made: {error}") from error
+                raise ClusterError(f"the nodes cannot be made: {error}") from error
             session.socket.sendall(session.farewell())
             session.receive()
 
@@ -118,24 +111,11 @@ class ZooKeeper(WireSystem):
         for node in self._ports:
             self._daemons.until(partial(self._mode, node), f"ZooKeeper node {node} does not serve")
 
-    def stop(self) -> None:
-        self._daemons.stop()
-
-    def restart(self, node: int) -> None:
-        self._start(node)
-        self._wait_ready()
-
     def leader(self) -> int:
         return self._daemons.until(
             lambda: next((node for node in self._ports if self._mode(node) == "leader"), None),
             "ZooKeeper has no leader",
         )
-
-    def kill(self, node: int) -> None:
-        self._daemons.kill(node)
-
-    def pids(self) -> list[int]:
-        return self._daemons.pids()
 
     def addresses(self) -> dict[int, Address]:
         return {node: ("127.0.0.1", port) for node, port in self._ports.items()}

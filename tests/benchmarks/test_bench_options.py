@@ -4,11 +4,9 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from benchmarks import __main__ as alone
 from benchmarks import large, profile, programs, replicas, sustained, versus
 
 MAINS = {
-    "benchmarks": alone.main,
     "large": large.main,
     "profile": profile.main,
     "programs": programs.main,
@@ -26,7 +24,7 @@ def test_a_length_is_a_finite_number_above_0(name: str, seconds: str) -> None:
 
 @pytest.mark.parametrize(
     ("name", "option"),
-    [("benchmarks", "--repetitions"), ("programs", "--rounds"), ("versus", "--rounds"), ("replicas", "--slices")],
+    [("programs", "--rounds"), ("versus", "--rounds"), ("replicas", "--slices")],
 )
 def test_nothing_is_measured_no_times(name: str, option: str) -> None:
     refused(MAINS[name], option, "0")

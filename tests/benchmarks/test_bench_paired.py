@@ -6,7 +6,7 @@ from benchmarks.paired import rows_of
 
 
 def measured(p50_ms: float, server_us: float) -> Measurement:
-    return Measurement("any", Load(1, 1), 1000 / p50_ms, p50_ms, p50_ms, p50_ms, server_us, None, 0.0, 0.0)
+    return Measurement("any", Load(1, 1), 1000 / p50_ms, p50_ms, p50_ms, p50_ms, server_us, 5.0, 0.0, 0.0)
 
 
 def test_a_slow_moment_hits_all_alike() -> None:

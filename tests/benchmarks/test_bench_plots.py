@@ -6,7 +6,7 @@ from benchmarks.plots import curve
 
 
 def run(system: str, load: Load, throughput: float) -> Measurement:
-    return Measurement(system, load, throughput, 1.0, 2.0, 3.0, 10.0, None, 50.0, 99.0)
+    return Measurement(system, load, throughput, 1.0, 2.0, 3.0, 10.0, 5.0, 50.0, 99.0)
 
 
 def test_a_curve_shows_single_small_requests_and_neither_batches_nor_other_values_nor_other_systems() -> None:

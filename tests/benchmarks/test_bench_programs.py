@@ -5,8 +5,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from benchmarks.peers.system import PeerError
 from benchmarks.programs import write_for
+from paxos_twisted.lab.world import ClusterError
 
 
 def test_every_write_is_waited_for() -> None:
@@ -26,5 +26,5 @@ def test_a_write_that_fails_ends_the_measurement_with_its_reason() -> None:
         def write(_key: str, value: bytes, done: Callable[[BaseException | None], object]) -> None:
             threads.submit(int, value).add_done_callback(lambda result: done(result.exception()))
 
-        with pytest.raises(PeerError, match=r"a write failed: ValueError"):
+        with pytest.raises(ClusterError, match=r"a write failed: ValueError"):
             write_for(write, 4, 60.0)

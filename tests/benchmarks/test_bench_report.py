@@ -20,7 +20,7 @@ def run(system: str, load: Load, throughput: float, server_us: float = 10.0) -> 
         p99_ms=2.0,
         max_ms=3.0,
         server_us=server_us,
-        client_us=None,
+        client_us=5.0,
         rss_mb=50.0,
         written_bytes=99.0,
     )
