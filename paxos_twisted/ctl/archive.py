@@ -13,7 +13,7 @@ import click
 
 from paxos_twisted.config.config import Config
 from paxos_twisted.ctl.backup_commands import fetch, least_busy
-from paxos_twisted.ctl.command_line import Settings, fail, options, print_json
+from paxos_twisted.ctl.command_line import Settings, fail, print_json, with_settings
 from paxos_twisted.ctl.replay import Stretch, check_archive, date, disk_failed
 from paxos_twisted.observe.node_api import NodeApi, NodeError, NodeRefused, NodeStatus, all_statuses
 from paxos_twisted.storage.archive import BACKUP, GONE, LOG, LogFile, PassageError, logs_in, newest_log
@@ -40,9 +40,8 @@ NAME: Final = "%Y-%m-%dT%H%M%SZ"
 @click.argument("folder", type=click.Path(file_okay=False, path_type=Path))
 @click.option("--keep", type=click.IntRange(min=1), metavar="DAYS", help="Delete what is older. Default: nothing.")
 @click.option("--verify", is_flag=True, help="Only check what is in FOLDER: apply all of it again.")
-@options
-@click.pass_obj
-def archive(settings: Settings, /, folder: Path, keep: int | None, verify: bool, **given: Any) -> None:
+@with_settings
+def archive(settings: Settings, folder: Path, keep: int | None, verify: bool) -> None:
     """Write every command of a cluster to FOLDER, until ctrl-C.
 
     It begins with a backup, and makes a new one each day. `paxosctl restore` makes a new cluster of it, as it was at
@@ -51,7 +50,6 @@ def archive(settings: Settings, /, folder: Path, keep: int | None, verify: bool,
     When it is started again it goes on where it was. If a node does not have the commands in between any more, it says
     what is missing, and makes a new backup.
     """
-    settings.take(**given)
     if verify:
         for stretch in check_archive(folder):
             _show(settings, stretch)

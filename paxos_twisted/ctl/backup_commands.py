@@ -8,7 +8,6 @@ import time
 from collections.abc import Callable, Iterator
 from copy import copy
 from pathlib import Path
-from typing import Any
 
 import click
 import msgspec
@@ -24,8 +23,8 @@ from paxos_twisted.ctl.command_line import (
     chosen,
     exit_with_problems,
     fail,
-    options,
     print_json,
+    with_settings,
 )
 from paxos_twisted.ctl.lines import LINES, read_lines
 from paxos_twisted.ctl.replay import (
@@ -57,15 +56,13 @@ AGAIN_S = 0.5
 @click.option("--node", type=int, help="Take the state of this node. Default: a follower.")
 @click.option("--stale", is_flag=True, help="Take what the node has, even without a majority.")
 @click.option("--verify", is_flag=True, help="Only check FILE.")
-@options
-@click.pass_obj
-def backup(settings: Settings, /, file: Path, node: int | None, stale: bool, verify: bool, **given: Any) -> None:
+@with_settings
+def backup(settings: Settings, file: Path, node: int | None, stale: bool, verify: bool) -> None:
     """Write the state of a running cluster to FILE.
 
     It contains everything that was answered before (with EPaxos: a second before). Clients notice nothing.
     `paxosctl restore` makes a new cluster from it.
     """
-    settings.take(**given)
     if verify:
         with opened(file) as found:
             for _ in found:
@@ -161,9 +158,8 @@ class _Copied:
 @click.argument("file", type=click.Path(path_type=Path))
 @click.argument("node")
 @click.option("--until", type=PointType(), help='A slot, or a moment such as "2026-12-22 14:03:05".')
-@options
-@click.pass_obj
-def restore(settings: Settings, /, file: Path, node: str, until: Point | None, **given: Any) -> None:
+@with_settings
+def restore(settings: Settings, file: Path, node: str, until: Point | None) -> None:
     """Make the data directories of a new cluster from a backup.
 
     NODE is an id, or all if all nodes run on this machine. Use the same FILE for all nodes, and then start them.
@@ -172,7 +168,7 @@ def restore(settings: Settings, /, file: Path, node: str, until: Point | None, *
     FILE may also be the folder of `paxosctl archive`. Then you get the newest state in it, or the one at an earlier
     point: --until. Name the same point for all nodes. Or a file of lines, such as shop.jsonl, from `paxosctl export`.
     """
-    config = settings.take(**given).config()
+    config = settings.config()
     nodes = chosen(config, node)
     if until is not None and not file.is_dir():
         raise click.UsageError("A backup has one state only. --until is for the folder of an archive.")

@@ -1,7 +1,6 @@
 """paxosctl certs: the certificates with which nodes and users prove who they are."""
 
 import datetime as dt
-from typing import Any
 
 import click
 from rich import box
@@ -9,16 +8,15 @@ from rich.console import Console
 from rich.table import Table
 
 from paxos_twisted.config.certificates import make_certificates
-from paxos_twisted.ctl.command_line import EXIT_CODES, Settings, fail, options, print_json
+from paxos_twisted.ctl.command_line import EXIT_CODES, Settings, fail, print_json, with_settings
 from paxos_twisted.identity import IdentityError, day
 
 
 @click.command(epilog=EXIT_CODES)
 @click.argument("action", type=click.Choice(["show", "make", "renew"]), default="show")
 @click.argument("users", nargs=-1, metavar="[USER]...")
-@options
-@click.pass_obj
-def certs(settings: Settings, /, action: str, users: tuple[str, ...], **given: Any) -> None:
+@with_settings
+def certs(settings: Settings, action: str, users: tuple[str, ...]) -> None:
     """Show the certificates of a cluster, or make some.
 
     \b
@@ -32,7 +30,7 @@ def certs(settings: Settings, /, action: str, users: tuple[str, ...], **given: A
     """
     from paxos_twisted.authority import issued  # noqa: PLC0415 (its library takes a while to load)
 
-    config = settings.take(**given).config()
+    config = settings.config()
     try:
         if action != "show":
             made = make_certificates(config, users, anew=action == "renew")

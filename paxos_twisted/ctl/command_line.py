@@ -4,6 +4,7 @@ import json
 import os
 import sys
 from collections.abc import Callable, Mapping
+from functools import wraps
 from pathlib import Path
 from typing import Any, Final, NoReturn, TypeVar
 
@@ -68,6 +69,16 @@ def options(function: Function) -> Function:
     ):
         function = option(function)
     return function
+
+
+def with_settings(command: Callable[..., None]) -> Callable[..., None]:
+    """Give a command these options. It gets them as `Settings`, with those that stood before its name."""
+
+    @wraps(command)
+    def run(settings: Settings, /, config: Path | None, output: str | None, timeout: float | None, **own: Any) -> None:
+        command(settings.take(config, output, timeout), **own)
+
+    return options(click.pass_obj(run))
 
 
 class Settings:

@@ -1,7 +1,6 @@
 """paxosctl config: what is done before a cluster runs."""
 
 from pathlib import Path
-from typing import Any
 
 import click
 
@@ -13,8 +12,8 @@ from paxos_twisted.ctl.command_line import (
     Settings,
     exit_with_problems,
     fail,
-    options,
     print_json,
+    with_settings,
 )
 from paxos_twisted.identity import FOLDER, IdentityError
 from paxos_twisted.limits import NODES_MAX
@@ -29,11 +28,9 @@ def config_group() -> None:
 @click.argument("file", type=click.Path(path_type=Path))
 @click.option("--as", "place", type=click.Path(path_type=Path), help="Resolve relative paths as if the file were here.")
 @click.option("--effective", is_flag=True, help="Print the configuration with all defaults.")
-@options
-@click.pass_obj
-def check(settings: Settings, /, file: Path, place: Path | None, effective: bool, **given: Any) -> None:
+@with_settings
+def check(settings: Settings, file: Path, place: Path | None, effective: bool) -> None:
     """Check a configuration, and name all mistakes."""
-    settings.take(**given)
     try:
         config = load(file) if place is None else parse(file.read_text(encoding="utf-8"), str(place))
     except (OSError, UnicodeDecodeError) as error:

@@ -16,7 +16,7 @@ from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.config.config import Config
 from paxos_twisted.core.registry import ENGINES
 from paxos_twisted.core.replicated import ReplicatedState, digest_of, pieces_of
-from paxos_twisted.ctl.command_line import Settings, fail, options
+from paxos_twisted.ctl.command_line import Settings, fail, with_settings
 from paxos_twisted.ctl.replay import Found, Point, PointType, Replay, disk_failed, read_archive, read_backup
 from paxos_twisted.formats import NEWEST
 from paxos_twisted.storage.backup import Head
@@ -45,9 +45,8 @@ class _Read(msgspec.Struct, forbid_unknown_fields=True):
 @click.command()
 @click.argument("file", type=click.Path(exists=True, path_type=Path))
 @click.option("--until", type=PointType(), help="As in `restore`.")
-@options
-@click.pass_obj
-def export(settings: Settings, /, file: Path, until: Point | None, **given: Any) -> None:
+@with_settings
+def export(settings: Settings, file: Path, until: Point | None) -> None:
     """Print a backup or an archive as JSON, a line for each row.
 
     \b
@@ -56,7 +55,6 @@ def export(settings: Settings, /, file: Path, until: Point | None, **given: Any)
 
     `restore` takes such lines like a backup.
     """
-    settings.take(**given)
     if until is not None and not file.is_dir():
         raise click.UsageError("A backup has one state only. --until is for the folder of an archive.")
     for line in lines_of(read_archive(file, until) if file.is_dir() else read_backup(file)):

@@ -16,7 +16,7 @@ from typing import Any, Final
 import click
 
 from paxos_twisted.config.config import Config
-from paxos_twisted.ctl.command_line import EXIT_FAILED, Settings, fail, options
+from paxos_twisted.ctl.command_line import EXIT_FAILED, Settings, fail, with_settings
 from paxos_twisted.observe.buttons import MEND, RESIGN, RULES, rules_for
 from paxos_twisted.observe.film import LIVE_POLICY, Film
 from paxos_twisted.observe.node_api import NobodyListens, NodeApi, NodeError, ask_all
@@ -27,15 +27,14 @@ TEXT: Final = "text/plain; charset=utf-8"
 
 @click.command()
 @click.option("--port", type=click.IntRange(0, 65535), default=0, help="On this machine. Default: any free one.")
-@options
-@click.pass_obj
-def live(settings: Settings, /, port: int, **given: Any) -> None:
+@with_settings
+def live(settings: Settings, port: int) -> None:
     """Serve the live page, with buttons.
 
     With them you cut nodes off, slow them down, mend them, and let another one lead. The address works on this machine
     only, and with your rights, until you press ctrl-C.
     """
-    config = settings.take(**given).config()
+    config = settings.config()
     apis = settings.apis(config)
     answers = ask_all(apis.values(), NodeApi.clock_ns)
     if all(isinstance(answer, NodeError) for answer in answers.values()):

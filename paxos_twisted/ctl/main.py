@@ -29,6 +29,7 @@ from paxos_twisted.ctl.command_line import (
     options,
     per_node,
     print_json,
+    with_settings,
 )
 from paxos_twisted.ctl.config_commands import config_group
 from paxos_twisted.ctl.lines import export
@@ -69,6 +70,11 @@ EXIT_OF_VERDICT = {Verdict.OK: EXIT_OK, Verdict.VIOLATION: EXIT_VIOLATION, Verdi
 
 @click.group(
     cls=Program,
+    commands=[
+        *(config_group, certs, members, users, audit),
+        *(backup, archive, restore, export, rescue),
+        *(live, targets, check_history_command),
+    ],
     elsewhere={"grade": "paxos_twisted.lab.grade.command:grade_command"},
     context_settings={"help_option_names": ["-h", "--help"]},
     epilog=EXIT_CODES,
@@ -90,29 +96,13 @@ def main() -> None:
     cli.main(prog_name="paxosctl")
 
 
-cli.add_command(check_history_command)
-cli.add_command(config_group)
-cli.add_command(certs)
-cli.add_command(archive)
-cli.add_command(backup)
-cli.add_command(restore)
-cli.add_command(export)
-cli.add_command(rescue)
-cli.add_command(members)
-cli.add_command(targets)
-cli.add_command(users)
-cli.add_command(audit)
-cli.add_command(live)
-
-
 @cli.command()
 @click.option("--watch", is_flag=True, help="Refresh until ctrl-C.")
 @click.option("--interval", type=DurationType(), default="500ms", show_default=True, help="Time between two refreshes.")
-@options
-@click.pass_obj
-def status(settings: Settings, /, watch: bool, interval: float, **given: Any) -> None:
+@with_settings
+def status(settings: Settings, watch: bool, interval: float) -> None:
     """Show the state of all nodes."""
-    config = settings.take(**given).config()
+    config = settings.config()
     apis = settings.apis(config)
     name = config.shared.cluster
     if watch:
@@ -143,11 +133,10 @@ def _watch(look: Callable[[], RenderableType], interval: float) -> None:
 
 @cli.command()
 @click.option("--move", is_flag=True, help="Let another node lead.")
-@options
-@click.pass_obj
-def leader(settings: Settings, /, move: bool, **given: Any) -> None:
+@with_settings
+def leader(settings: Settings, move: bool) -> None:
     """Print the leader, or move leadership."""
-    config = settings.take(**given).config()
+    config = settings.config()
     if config.shared.engine in LEADERLESS:
         fail(f"with engine {config.shared.engine} nobody leads: every node serves")
     apis = settings.apis(config)
@@ -188,14 +177,13 @@ def _until_another_leads(
 
 
 @cli.command()
-@options
-@click.pass_obj
-def events(settings: Settings, /, **given: Any) -> None:
+@with_settings
+def events(settings: Settings) -> None:
     """Show changes of leader and lost connections.
 
     The times of all machines are converted to one clock.
     """
-    config = settings.take(**given).config()
+    config = settings.config()
     collected = collect(settings.apis(config))
     if settings.is_json:
         print_json(collected)
@@ -208,14 +196,13 @@ def events(settings: Settings, /, **given: Any) -> None:
 
 @cli.command()
 @wanted_options
-@options
-@click.pass_obj
-def watch(settings: Settings, /, only: str, node: str, slot: str, client: str, **given: Any) -> None:
+@with_settings
+def watch(settings: Settings, only: str, node: str, slot: str, client: str) -> None:
     """Show the messages and decisions of all nodes, live.
 
     Heartbeats are left out. Kill the leader meanwhile, and see what follows. Ctrl-C ends it.
     """
-    config = settings.take(**given).config()
+    config = settings.config()
     apis = settings.apis(config)
     screen = Screen(config.members, wanted(only, node, slot, client), is_json=settings.is_json)
     try:
@@ -227,15 +214,14 @@ def watch(settings: Settings, /, only: str, node: str, slot: str, client: str, *
 @cli.command()
 @click.argument("command", default="", metavar="[CLIENT/SEQ]")
 @click.option("--slowest", is_flag=True, help="Of all that the nodes remember, the one that took longest.")
-@options
-@click.pass_obj
-def trace(settings: Settings, /, command: str, slowest: bool, **given: Any) -> None:
+@with_settings
+def trace(settings: Settings, command: str, slowest: bool) -> None:
     """Show the way of one command, from its client to the answer.
 
     Without an argument: of the last one that was answered. Nodes remember some seconds when much is asked, else
     minutes.
     """
-    config = settings.take(**given).config()
+    config = settings.config()
     try:
         way = trace_one(settings.apis(config), command, is_slowest=slowest)
     except NodeError as error:
@@ -248,15 +234,14 @@ def trace(settings: Settings, /, command: str, slowest: bool, **given: Any) -> N
 
 @cli.command()
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
-@options
-@click.pass_obj
-def film(settings: Settings, /, file: Path, **given: Any) -> None:
+@with_settings
+def film(settings: Settings, file: Path) -> None:
     """Write what has just happened as a page that plays it.
 
     FILE is one HTML page that needs no other. It has the last minute, so it also shows how a leader has died. Of
     the steady stream of a busy cluster it has samples.
     """
-    config = settings.take(**given).config()
+    config = settings.config()
     try:
         page = film_of(config, tell(settings.apis(config)))
     except NodeError as error:
@@ -268,14 +253,13 @@ def film(settings: Settings, /, file: Path, **given: Any) -> None:
 @cli.command()
 @click.argument("node", default="all")
 @click.option("--wait", type=DurationType(), default="30s", show_default=True, help="Time limit.")
-@options
-@click.pass_obj
-def snapshot(settings: Settings, /, node: str, wait: float, **given: Any) -> None:
+@with_settings
+def snapshot(settings: Settings, node: str, wait: float) -> None:
     """Take a snapshot now.
 
     NODE is an id, or all. Waits until the snapshot is on disk.
     """
-    config = settings.take(**given).config()
+    config = settings.config()
     apis = settings.apis(config)
 
     def take(api: NodeApi) -> int:
@@ -298,14 +282,13 @@ def snapshot(settings: Settings, /, node: str, wait: float, **given: Any) -> Non
 @click.option(
     "--wait", type=DurationType(), default="10s", show_default=True, help="Time limit until no commands are open."
 )
-@options
-@click.pass_obj
-def verify(settings: Settings, /, wait: float, **given: Any) -> None:
+@with_settings
+def verify(settings: Settings, wait: float) -> None:
     """Check that all nodes hold the same data.
 
     Waits until no commands are open. If clients never stop, the nodes cannot be compared (exit code 4).
     """
-    config = settings.take(**given).config()
+    config = settings.config()
     statuses, quiet = wait_until_quiet(settings.apis(config), wait)
     checks = judge(statuses)
     verdict = verdict_of(checks)
@@ -337,9 +320,8 @@ def _why_unknown(statuses: Statuses, wait: float) -> str:
 @click.argument("action", type=click.Choice(["show", "set", "clear"]))
 @click.argument("rules", nargs=-1, metavar="[RULE]…")
 @click.option("--seed", type=click.IntRange(0, 2**63 - 1), default=0, show_default=True, help="Seed for random faults.")
-@options
-@click.pass_obj
-def fault(settings: Settings, /, node: str, action: str, rules: tuple[str, ...], seed: int, **given: Any) -> None:
+@with_settings
+def fault(settings: Settings, node: str, action: str, rules: tuple[str, ...], seed: int) -> None:
     """Lose, delay, double or reorder messages on purpose.
 
     NODE is an id, or all.
@@ -354,7 +336,7 @@ def fault(settings: Settings, /, node: str, action: str, rules: tuple[str, ...],
     pause=, kinds=. A node applies the rules to the messages that it sends. A partition also drops what
     it receives.
     """
-    config = settings.take(**given).config()
+    config = settings.config()
     apis = settings.apis(config)
     nodes = [apis[one] for one in chosen(config, node)]
     if (action == "set") != bool(rules):
@@ -368,14 +350,13 @@ def fault(settings: Settings, /, node: str, action: str, rules: tuple[str, ...],
 @cli.command()
 @click.argument("node")
 @click.option("--match", default="", help="Only lines that contain this text.")
-@options
-@click.pass_obj
-def metrics(settings: Settings, /, node: str, match: str, **given: Any) -> None:
+@with_settings
+def metrics(settings: Settings, node: str, match: str) -> None:
     """Print the metrics of a node, in the format of Prometheus.
 
     NODE is its id.
     """
-    config = settings.take(**given).config()
+    config = settings.config()
     if node == "all":
         raise click.UsageError("metrics are those of one node")
     (one,) = chosen(config, node)

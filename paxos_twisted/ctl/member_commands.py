@@ -19,8 +19,8 @@ from paxos_twisted.ctl.command_line import (
     DurationType,
     Settings,
     fail,
-    options,
     print_json,
+    with_settings,
 )
 from paxos_twisted.ctl.screens import duration
 from paxos_twisted.observe.agreement import Statuses
@@ -44,9 +44,8 @@ LOOK_S = 0.2
 @click.argument("action", type=click.Choice(["show", "set", "add", "remove", "replace", "upgrade"]), default="show")
 @click.argument("nodes", type=int, nargs=-1)
 @click.option("--wait", type=DurationType(), default="1m", show_default=True, help="For all of them to be up to date.")
-@options
-@click.pass_obj
-def members(settings: Settings, /, action: str, nodes: tuple[int, ...], wait: float, **given: Any) -> None:
+@with_settings
+def members(settings: Settings, action: str, nodes: tuple[int, ...], wait: float) -> None:
     """Show who belongs to the cluster, or change it.
 
     \b
@@ -63,7 +62,7 @@ def members(settings: Settings, /, action: str, nodes: tuple[int, ...], wait: fl
 
     After all nodes have got a new version, you can still go back to the old one, until you `upgrade`.
     """
-    config = settings.take(**given).config()
+    config = settings.config()
     if action in ("show", "set", "upgrade") and nodes:
         raise click.UsageError(f"`members {action}` takes no nodes.")
     if action != "show":

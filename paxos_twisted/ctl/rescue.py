@@ -7,7 +7,7 @@ import sqlite3
 import time
 from pathlib import Path
 from random import Random
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import click
 
@@ -19,7 +19,7 @@ from paxos_twisted.core.records import size_of_values
 from paxos_twisted.core.registry import ENGINES
 from paxos_twisted.core.replicated import ReplicatedState
 from paxos_twisted.core.standing import Standing
-from paxos_twisted.ctl.command_line import Settings, chosen, fail, options, print_json
+from paxos_twisted.ctl.command_line import Settings, chosen, fail, print_json, with_settings
 from paxos_twisted.observe.node_api import NodeStatus, all_statuses
 from paxos_twisted.storage.directory import DATABASE, Lock, enter_epoch, first_state, standing_of
 from paxos_twisted.storage.errors import RotError, StoreError
@@ -44,15 +44,14 @@ class Rest(NamedTuple):
 @click.command()
 @click.argument("node")
 @click.option("--yes", is_flag=True, help="Do not ask.")
-@options
-@click.pass_obj
-def rescue(settings: Settings, /, node: str, yes: bool, **given: Any) -> None:
+@with_settings
+def rescue(settings: Settings, node: str, yes: bool) -> None:
     """Go on from the data of one node, when most others are lost for good.
 
     Type it on the machine of NODE, which must be stopped. First it says what the node knows and what may be lost. If
     you agree, NODE becomes a cluster of its own, which others can join. It never listens to the old nodes again.
     """
-    config = settings.take(**given).config()
+    config = settings.config()
     if node == "all":
         raise click.UsageError("One node is rescued: the one that knows most.")
     (one,) = chosen(config, node)

@@ -7,13 +7,13 @@ and asks only those that stand in its configuration.
 import time
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import click
 import yaml
 
 from paxos_twisted.config.config import Config
-from paxos_twisted.ctl.command_line import Settings, fail, options
+from paxos_twisted.ctl.command_line import Settings, fail, with_settings
 from paxos_twisted.observe.node_api import MemberStatus, NodeError
 
 LOOK_S: Final = 2.0
@@ -35,15 +35,14 @@ def targets_text(cluster: str, pages: Pages) -> str:
 
 @click.command()
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
-@options
-@click.pass_obj
-def targets(settings: Settings, /, file: Path, **given: Any) -> None:
+@with_settings
+def targets(settings: Settings, file: Path) -> None:
     """Keep the targets of Prometheus in FILE, until ctrl-C.
 
     They follow every change of members. It asks the nodes of FILE and of the configuration, so one of them is enough.
     While no node serves, FILE stays as it is.
     """
-    config = settings.take(**given).config()
+    config = settings.config()
     trouble = ""
     while True:
         before, trouble, written = trouble, "", _read(file)

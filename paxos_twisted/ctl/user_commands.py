@@ -14,7 +14,7 @@ from rich.table import Table
 
 from paxos_twisted.config.config import Config
 from paxos_twisted.core.users import digest_of
-from paxos_twisted.ctl.command_line import EXIT_CODES, EXIT_UNKNOWN, Settings, fail, options, print_json
+from paxos_twisted.ctl.command_line import EXIT_CODES, EXIT_UNKNOWN, Settings, fail, print_json, with_settings
 from paxos_twisted.identity import DAY_S, NODE, REVOKED, Identity, dates_of
 from paxos_twisted.limits import DATES_MAX, PASSWORD_CHARACTERS_MIN, STATE_MIB_MAX
 from paxos_twisted.observe.node_api import NodeApi, NodeError, NodeRefused, ask_all, who_asks
@@ -57,11 +57,8 @@ def _new_password(config: Config, name: str) -> str:
 @click.option("--may", multiple=True, metavar="RIGHT", help="What the user may do, beside what all may. Repeat it.")
 @click.option("--for", "days", type=Days(), default="90d", show_default=True, help="How long a token counts.")
 @click.option("--mib", type=click.IntRange(1, STATE_MIB_MAX), help="What a user may have in the application's state.")
-@options
-@click.pass_obj
-def users(
-    settings: Settings, /, action: str, name: str | None, may: tuple[str, ...], days: int, mib: int | None, **given: Any
-) -> None:
+@with_settings
+def users(settings: Settings, action: str, name: str | None, may: tuple[str, ...], days: int, mib: int | None) -> None:
     """Show who may do what, or change it.
 
     \b
@@ -84,7 +81,7 @@ def users(
         raise click.UsageError("--may belongs to: add")
     if "" in may:
         raise click.UsageError("--may: the right is empty. An example: --may 'account 17'")
-    config = settings.take(**given).config()
+    config = settings.config()
     apis = settings.apis(config)
     if name is not None:
         order: dict[str, Any] = {"kind": "set" if action == "add" else action, "name": name, "rights": may}
@@ -119,14 +116,13 @@ def users(
 
 
 @click.command(epilog=EXIT_CODES)
-@options
-@click.pass_obj
-def audit(settings: Settings, /, **given: Any) -> None:
+@with_settings
+def audit(settings: Settings) -> None:
     """Show who has given which orders to the nodes.
 
     Each node keeps the last 1000 that it has carried out, and until it stops those that it has refused.
     """
-    answers = ask_all(settings.apis(settings.take(**given).config()).values(), lambda api: api.order("audit", {}))
+    answers = ask_all(settings.apis(settings.config()).values(), lambda api: api.order("audit", {}))
     failed = {node: answer for node, answer in answers.items() if isinstance(answer, NodeError)}
     orders = [
         {"node": node, **order}
