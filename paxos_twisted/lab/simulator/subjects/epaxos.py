@@ -33,7 +33,6 @@ from paxos_twisted.core.command import (
     split_run,
 )
 from paxos_twisted.core.detectors.failure import DELAY_GROWTH_MAX
-from paxos_twisted.core.engine import Engine
 from paxos_twisted.core.epaxos.messages import (
     ACCEPTED,
     COMMITTED,
@@ -426,7 +425,7 @@ class EPaxosInvariants(PartialOrderInvariants):
                     break
 
 
-class EPaxosSubject(Subject):
+class EPaxosSubject(Subject[EPaxos, Settings]):
     """See `Subject`."""
 
     name = "epaxos"
@@ -445,29 +444,26 @@ class EPaxosSubject(Subject):
     has_leader = False
 
     def invariants(
-        self, nodes: Sequence[NodeId], model: Model, application: Application, settings: Any
+        self, nodes: Sequence[NodeId], model: Model, application: Application, settings: Settings
     ) -> EPaxosInvariants:
         """Votes, ballots and dependencies."""
         return EPaxosInvariants(nodes, model, application)
 
-    def leader(self, engines: Mapping[NodeId, Engine]) -> NodeId | None:
+    def leader(self, engines: Mapping[NodeId, EPaxos]) -> NodeId | None:
         """There is none."""
         return None
 
-    def describe(self, engine: Engine) -> str:
+    def describe(self, engine: EPaxos) -> str:
         """How far it is."""
-        assert isinstance(engine, EPaxos)
         return f"lacks {engine.lack or None} waiting {engine.waiting} executed {engine.adu}"
 
-    def kept_bytes(self, engine: Engine) -> tuple[int, int]:
+    def kept_bytes(self, engine: EPaxos) -> tuple[int, int]:
         """Instances that are not executed, and those that are."""
-        assert isinstance(engine, EPaxos)
         executed = sum(len(instance.body) for instance in engine.grid if instance.status == EXECUTED)
         return engine.acceptor.open_bytes, executed
 
-    def election_ms(self, settings: Any) -> int:
+    def election_ms(self, settings: Settings) -> int:
         """An owner that is gone must be missed; then its instances are recovered, and those that wait for them."""
-        assert isinstance(settings, Settings)
         delay = DELAY_GROWTH_MAX * settings.delay_ms + settings.delay_ms
         return delay + 4 * settings.recover_ms + 20 * settings.answer_ms
 

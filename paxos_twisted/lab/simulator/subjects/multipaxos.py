@@ -15,7 +15,6 @@ import msgspec
 from paxos_twisted.core.application import Application
 from paxos_twisted.core.command import split_run
 from paxos_twisted.core.detectors.failure import DELAY_GROWTH_MAX
-from paxos_twisted.core.engine import Engine
 from paxos_twisted.core.multipaxos.messages import (
     Accept,
     CatchUpReply,
@@ -260,7 +259,7 @@ class MultiPaxosInvariants(LogInvariants):
             raise Violation(f"AGR: node {node} applies another command in slot {slot} than was chosen")
 
 
-class MultiPaxosSubject(Subject):
+class MultiPaxosSubject(Subject[MultiPaxos, Settings]):
     """See `Subject`."""
 
     name = "multipaxos"
@@ -269,38 +268,30 @@ class MultiPaxosSubject(Subject):
     proposals = ("Accept",)
 
     def invariants(
-        self, nodes: Sequence[NodeId], model: Model, application: Application, settings: Any
+        self, nodes: Sequence[NodeId], model: Model, application: Application, settings: Settings
     ) -> MultiPaxosInvariants:
         """Votes and rounds."""
         return MultiPaxosInvariants(nodes, model)
 
-    def leader(self, engines: Mapping[NodeId, Engine]) -> NodeId | None:
+    def leader(self, engines: Mapping[NodeId, MultiPaxos]) -> NodeId | None:
         """The node that believes it leads, in the highest round."""
-        leaders = [
-            (engine.round, node)
-            for node, engine in engines.items()
-            if isinstance(engine, MultiPaxos) and engine.role == "leader"
-        ]
+        leaders = [(engine.round, node) for node, engine in engines.items() if engine.role == "leader"]
         return max(leaders)[1] if leaders else None
 
-    def term(self, engine: Engine) -> int:
+    def term(self, engine: MultiPaxos) -> int:
         """The round."""
-        assert isinstance(engine, MultiPaxos)
         return engine.round
 
-    def describe(self, engine: Engine) -> str:
+    def describe(self, engine: MultiPaxos) -> str:
         """Role, leader, round."""
-        assert isinstance(engine, MultiPaxos)
         return f"{engine.role} follows {engine.leader} round {engine.round} adu {engine.adu}"
 
-    def kept_bytes(self, engine: Engine) -> tuple[int, int]:
+    def kept_bytes(self, engine: MultiPaxos) -> tuple[int, int]:
         """Votes above a hole, and the log."""
-        assert isinstance(engine, MultiPaxos)
         return engine.ahead_bytes, sum(len(run.body) for run in engine.runs)
 
-    def election_ms(self, settings: Any) -> int:
+    def election_ms(self, settings: Settings) -> int:
         """The largest detector delay, a phase 1 that times out at its longest, the longest back-off."""
-        assert isinstance(settings, Settings)
         return DELAY_GROWTH_MAX * settings.delay_ms + 10 * settings.phase1_ms + settings.delay_ms
 
     def draw_settings(self, rand: Callable[[], float]) -> Settings:
@@ -312,14 +303,12 @@ class MultiPaxosSubject(Subject):
             SETTINGS, alpha=alpha, policy=policy, heartbeat_ms=heartbeat_ms, thrifty=heartbeat_ms % 4 > 0
         )
 
-    def window(self, settings: Any) -> int:
+    def window(self, settings: Settings) -> int:
         """Alpha."""
-        assert isinstance(settings, Settings)
         return settings.alpha
 
-    def survives_rot(self, settings: Any) -> bool:
+    def survives_rot(self, settings: Settings) -> bool:
         """Not with the lab's detector, which has no answer to a leader that must keep silent."""
-        assert isinstance(settings, Settings)
         return settings.policy != "lab"
 
 

@@ -21,7 +21,6 @@ import msgspec
 from paxos_twisted.core.application import Application
 from paxos_twisted.core.command import split_run
 from paxos_twisted.core.detectors.failure import DELAY_GROWTH_MAX
-from paxos_twisted.core.engine import Engine
 from paxos_twisted.core.primary_backup.messages import Ack, Commit, Deposed, NewView, Standing, Update, ViewPart
 from paxos_twisted.core.primary_backup.replica import PrimaryBackup
 from paxos_twisted.core.primary_backup.settings import SAFE, Settings
@@ -279,7 +278,7 @@ class PrimaryBackupInvariants(LogInvariants):
         self._or_in.append(committed[1:])
 
 
-class PrimaryBackupSubject(Subject):
+class PrimaryBackupSubject(Subject[PrimaryBackup, Settings]):
     """See `Subject`."""
 
     name = "primary-backup"
@@ -297,44 +296,36 @@ class PrimaryBackupSubject(Subject):
     proposals = ("Update",)
 
     def invariants(
-        self, nodes: Sequence[NodeId], model: Model, application: Application, settings: Any
+        self, nodes: Sequence[NodeId], model: Model, application: Application, settings: Settings
     ) -> PrimaryBackupInvariants:
         """Views and who holds what."""
         return PrimaryBackupInvariants(nodes, model, settings.mode)
 
-    def leader(self, engines: Mapping[NodeId, Engine]) -> NodeId | None:
+    def leader(self, engines: Mapping[NodeId, PrimaryBackup]) -> NodeId | None:
         """The node that serves in the highest epoch."""
-        serving = [
-            (engine.round, node)
-            for node, engine in engines.items()
-            if isinstance(engine, PrimaryBackup) and engine.role == "primary"
-        ]
+        serving = [(engine.round, node) for node, engine in engines.items() if engine.role == "primary"]
         return max(serving)[1] if serving else None
 
-    def term(self, engine: Engine) -> int:
+    def term(self, engine: PrimaryBackup) -> int:
         """The epoch."""
-        assert isinstance(engine, PrimaryBackup)
         return engine.round
 
-    def describe(self, engine: Engine) -> str:
+    def describe(self, engine: PrimaryBackup) -> str:
         """Role, view, how far it is."""
-        assert isinstance(engine, PrimaryBackup)
         return (
             f"{engine.role} follows {engine.leader} view {engine.view.epoch} {engine.view.members} "
             f"entered {engine.entered.epoch} adu {engine.adu} held to {engine.log.end}"
         )
 
-    def kept_bytes(self, engine: Engine) -> tuple[int, int]:
+    def kept_bytes(self, engine: PrimaryBackup) -> tuple[int, int]:
         """What is held above and below the last committed slot."""
-        assert isinstance(engine, PrimaryBackup)
         entries, ahead = engine.log.entries, engine.log.entries.above(engine.adu)
         ahead_bytes = sum(len(entry.body) for entry in ahead)
         return ahead_bytes, sum(len(entry.body) for entry in entries) - ahead_bytes
 
-    def election_ms(self, settings: Any) -> int:
+    def election_ms(self, settings: Settings) -> int:
         """A primary that is gone must be missed, then the leader of the view log; then a view is asked for, perhaps by
         somebody who is late in the queue."""
-        assert isinstance(settings, Settings)
         delay = DELAY_GROWTH_MAX * settings.delay_ms + settings.delay_ms
         return 2 * (delay + 10 * settings.phase1_ms) + 3 * settings.delay_ms
 
@@ -343,19 +334,17 @@ class PrimaryBackupSubject(Subject):
         alpha = (1, 3, 8, 64, 64, 1024)[int(rand() * 6)]
         return msgspec.structs.replace(SETTINGS, alpha=alpha, heartbeat_ms=50 + int(rand() * 50))
 
-    def window(self, settings: Any) -> int:
+    def window(self, settings: Settings) -> int:
         """Alpha."""
-        assert isinstance(settings, Settings)
         return settings.alpha
 
-    def can_lose(self, engines: Mapping[NodeId, Engine], node: NodeId) -> bool:
+    def can_lose(self, engines: Mapping[NodeId, PrimaryBackup], node: NodeId) -> bool:
         """Somebody else must be in the newest view, and no other one on its way."""
-        backups = [engine for engine in engines.values() if isinstance(engine, PrimaryBackup)]
-        newest = max((engine.view for engine in backups), key=lambda view: view.epoch)
-        is_settled = all(engine.entered.epoch == newest.epoch for engine in backups)
+        newest = max((engine.view for engine in engines.values()), key=lambda view: view.epoch)
+        is_settled = all(engine.entered.epoch == newest.epoch for engine in engines.values())
         return is_settled and any(member in engines for member in newest.members if member != node)
 
-    def survives_rot(self, settings: Any) -> bool:
+    def survives_rot(self, settings: Settings) -> bool:
         """When all others are gone the view has one member, and what rots there nobody else has."""
         return False
 

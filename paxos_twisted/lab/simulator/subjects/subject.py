@@ -2,7 +2,7 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Generic, TypeVar
 
 from paxos_twisted.core.application import Application
 from paxos_twisted.core.engine import Engine
@@ -10,9 +10,12 @@ from paxos_twisted.lab.simulator.invariants import Invariants
 from paxos_twisted.lab.simulator.model import Model
 from paxos_twisted.types import NodeId
 
+Its = TypeVar("Its", bound=Engine)
+ItsSettings = TypeVar("ItsSettings")
 
-class Subject(ABC):
-    """One engine."""
+
+class Subject(ABC, Generic[Its, ItsSettings]):
+    """One engine, and its settings."""
 
     name: ClassVar[str]
     """As in the cluster configuration."""
@@ -25,41 +28,43 @@ class Subject(ABC):
     has_leader: ClassVar[bool] = True
 
     @abstractmethod
-    def invariants(self, nodes: Sequence[NodeId], model: Model, application: Application, settings: Any) -> Invariants:
+    def invariants(
+        self, nodes: Sequence[NodeId], model: Model, application: Application, settings: ItsSettings
+    ) -> Invariants:
         """The checks, for one cluster that runs `application` (an empty one) with these settings of the engine."""
 
     @abstractmethod
-    def leader(self, engines: Mapping[NodeId, Engine]) -> NodeId | None:
+    def leader(self, engines: Mapping[NodeId, Its]) -> NodeId | None:
         """Which of the running engines leads, seen from outside; None when none does, or when the engine has none."""
 
-    def term(self, engine: Engine) -> int:
+    def term(self, engine: Its) -> int:
         """A number that grows with each change of the leader."""
         return 0
 
     @abstractmethod
-    def describe(self, engine: Engine) -> str:
+    def describe(self, engine: Its) -> str:
         """The state of an engine in a few words."""
 
     @abstractmethod
-    def kept_bytes(self, engine: Engine) -> tuple[int, int]:
+    def kept_bytes(self, engine: Its) -> tuple[int, int]:
         """Bytes of commands in its memory: those that it cannot apply yet, and those that it keeps for others."""
 
     @abstractmethod
-    def election_ms(self, settings: Any) -> int:
+    def election_ms(self, settings: ItsSettings) -> int:
         """How long it may take, after the last fault, until commands are taken again."""
 
     @abstractmethod
-    def draw_settings(self, rand: Callable[[], float]) -> Any:
+    def draw_settings(self, rand: Callable[[], float]) -> ItsSettings:
         """Settings of a run of the swarm."""
 
-    def window(self, settings: Any) -> int:
+    def window(self, settings: ItsSettings) -> int:
         """How many commands may be under way at a time."""
         return 64
 
-    def can_lose(self, engines: Mapping[NodeId, Engine], node: NodeId) -> bool:
+    def can_lose(self, engines: Mapping[NodeId, Its], node: NodeId) -> bool:
         """Whether the others can go on for ever without the disk of `node`. `engines`: all that have a good one."""
         return True
 
-    def survives_rot(self, settings: Any) -> bool:
+    def survives_rot(self, settings: ItsSettings) -> bool:
         """Whether a cluster gets over one node that must keep silent about what has rotted on its disk."""
         return True
