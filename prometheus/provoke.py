@@ -27,7 +27,7 @@ import yaml
 
 from paxos_twisted.authority import issue
 from paxos_twisted.identity import DAY_S
-from paxos_twisted.lab.local.client_runs import PROGRAM
+from paxos_twisted.lab.local.client_runs import ClientRun
 from paxos_twisted.lab.local.cluster import ClusterError, LocalCluster
 from paxos_twisted.observe.node_api import ask_all
 from paxos_twisted.types import NodeId
@@ -98,18 +98,13 @@ class Stage:
         """Message faults on all nodes."""
         ask_all(self.cluster.apis.values(), lambda api: api.order("fault", {"rules": list(rules)}))
 
-    @contextmanager
-    def load(self, *words: str) -> Iterator[None]:
+    def load(self, *words: str) -> ClientRun:
         """Clients that go on until the end."""
-        command = [sys.executable, "-c", PROGRAM, "--config", str(self.cluster.config_path), "--bench"]
-        command += ["--no-progress", "-n", "10000000", *words]
-        with subprocess.Popen(
-            command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
-        ) as bench:
-            try:
-                yield
-            finally:
-                bench.kill()
+        return self.client("--bench", "--no-progress", "-n", "10000000", *words)
+
+    def client(self, *words: str) -> ClientRun:
+        """Start bankclient."""
+        return ClientRun("bankclient", words, self.cluster.config_path, self.cluster.directory / "bankclient.txt")
 
 
 Act = Callable[[Stage], AbstractContextManager[None]]
@@ -129,8 +124,8 @@ class Provocation(NamedTuple):
 
 
 @contextmanager
-def _no_leader(stage: Stage) -> Iterator[None]:
-    stage.fault("*->* partition")
+def _messages(rule: str, stage: Stage) -> Iterator[None]:
+    stage.fault(rule)
     yield
     stage.fault()
 
@@ -155,20 +150,6 @@ def _flapping(stage: Stage) -> Iterator[None]:
         stage.cluster.leader(other_than=before)
         time.sleep(1.2)  # Prometheus sees each change only if it scrapes between two
     yield
-
-
-@contextmanager
-def _stalled(stage: Stage) -> Iterator[None]:
-    stage.fault("*->* kinds=Accept,Learn loss=1")
-    yield
-    stage.fault()
-
-
-@contextmanager
-def _slow_clients(stage: Stage) -> Iterator[None]:
-    stage.fault(f"*->* delay={SLOW_MS}ms")
-    yield
-    stage.fault()
 
 
 @contextmanager
@@ -247,8 +228,9 @@ def _diverged(stage: Stage) -> Iterator[None]:
     ):
         try:
             until(lambda: stage.cluster.apis[node].not_ready() is None, HEALTHY_S, "the buggy node is ready")
-            one = [sys.executable, "-c", PROGRAM, "--config", str(stage.cluster.config_path), "deposit", "7", "100"]
-            subprocess.run(one, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, check=True)
+            with stage.client("deposit", "7", "100") as deposit:
+                if deposit.wait(HEALTHY_S) != 0:
+                    raise NotInTime(f"a deposit has failed: {deposit.errors.read_text()}")
             yield
         finally:
             process.kill()
@@ -344,12 +326,20 @@ def _unwatched(stage: Stage) -> Iterator[None]:
 STEADY: Final = ("--clients", "4", "--rate", "40")
 
 PROVOCATIONS: Final[Mapping[str, Provocation]] = {
-    "PaxosNoLeader": Provocation("all messages between nodes are lost (`paxosctl fault`)", _no_leader),
+    "PaxosNoLeader": Provocation(
+        "all messages between nodes are lost (`paxosctl fault`)", partial(_messages, "*->* partition")
+    ),
     "PaxosQuorumLost": Provocation("two of three nodes are killed", _quorum_lost),
     "PaxosNodeDown": Provocation("a follower is killed", _node_down),
     "PaxosLeaderFlapping": Provocation(f"leadership is handed over {HANDOVERS} times", _flapping),
-    "PaxosCommitStalled": Provocation("votes are lost, heartbeats are not; clients go on asking", _stalled, STEADY),
-    "PaxosClientLatencyHigh": Provocation(f"each message between nodes takes {SLOW_MS} ms", _slow_clients, STEADY),
+    "PaxosCommitStalled": Provocation(
+        "votes are lost, heartbeats are not; clients go on asking",
+        partial(_messages, "*->* kinds=Accept,Learn loss=1"),
+        STEADY,
+    ),
+    "PaxosClientLatencyHigh": Provocation(
+        f"each message between nodes takes {SLOW_MS} ms", partial(_messages, f"*->* delay={SLOW_MS}ms"), STEADY
+    ),
     "PaxosFsyncSlow": Provocation(
         f"each `fdatasync` of a follower takes {SLOW_MS} ms (`strace -e inject`)", _slow_disk, STEADY
     ),

@@ -10,9 +10,6 @@ from typing import Any, Final, Self
 
 import msgspec
 
-PROGRAM: Final = "from paxos_twisted.programs import bankclient; bankclient()"
-"""What the console script does; so it works wherever that was installed to, or was not."""
-
 END_S: Final = 10.0
 """A client that is asked to end gets so long."""
 
