@@ -100,7 +100,6 @@ def number(
     unit: str = "none",
     steps: Steps = ((None, PLAIN),),
     names: Names | None = None,
-    decimals: int | None = None,
     idle: str = "idle",
 ) -> Panel:
     """One value, large, on the colour that says how good it is. `idle`: what stands there without one, on no colour."""
@@ -115,8 +114,6 @@ def number(
         match=model.SpecialValueMatch.NULL_AND_NAN, result=model.ValueMappingResult(text=idle, color=PLAIN)
     )
     look.mappings([*mapping(names or {}), model.SpecialValueMap(options=nothing)])
-    if decimals is not None:
-        look.decimals(decimals)
     return look.build()
 
 
@@ -163,14 +160,14 @@ def lines(
     return look.build()
 
 
-def lanes(title: str, description: str, *queries: Query, names: Names, legend: bool = False) -> Panel:
+def lanes(title: str, description: str, *queries: Query, names: Names) -> Panel:
     """A lane for each series; its colour is the state."""
     look = _dress(statetimeline.Panel(), title, description, queries, "none", ((None, PLAIN),), names)
     look.color_scheme(build.FieldColor().mode(model.FieldColorModeId.THRESHOLDS))
     look.show_value(common.VisibilityMode.AUTO).merge_values(True).row_height(0.85).fill_opacity(80).line_width(0)
     look.legend(
         build_common.VizLegendOptions()
-        .show_legend(legend)
+        .show_legend(False)
         .display_mode(common.LegendDisplayMode.LIST)
         .placement(common.LegendPlacement.BOTTOM)
         .calcs([])

@@ -8,7 +8,6 @@ from grafana.looks import (
     GOOD,
     HEALTH_NAMES,
     NODE_NAMES,
-    PLAIN,
     UP_NAMES,
     WARN,
     Panel,
@@ -46,9 +45,6 @@ def up_to(limit: float, colour: str = BAD) -> Steps:
 
 NONE: Final = up_to(1)
 """Good if 0."""
-
-ANY: Final[Steps] = ((None, PLAIN), (0, PLAIN))
-"""No value is better than another."""
 
 GAP: Final[Steps] = ((None, GOOD), (FAILOVER_CRASH_S, WARN), (FAILOVER_POWER_CUT_S, BAD))
 """What a failover may take after the death of a process, and of a machine."""

@@ -7,7 +7,6 @@ from typing import Any, NamedTuple
 import click
 import msgspec
 
-from paxos_twisted.apps.bank.state_machine import BankOp, BankResult
 from paxos_twisted.apps.option import ApplicationType
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.apps.rules import Op, Result, Rules
@@ -20,8 +19,6 @@ from paxos_twisted.check.verdict import Outcome, Verdict
 EXIT_CODES = {Outcome.OK: 0, Outcome.VIOLATION: 3, Outcome.UNKNOWN: 4}
 
 USED_BEFORE = "nothing is wrong if the cluster was in use before the history began: check it with --start any"
-
-BankHistory = History[BankOp, BankResult]
 
 
 class CheckedHistory(NamedTuple):

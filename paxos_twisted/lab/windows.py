@@ -43,8 +43,6 @@ class Judge:
         """`is_new`: nobody has used the cluster before."""
         self.checked = 0
         """Operations in all windows."""
-        self.undecided = 0
-        """Windows for which the budget did not suffice."""
         self._app = APPLICATIONS[application]
         self._is_known = is_new  # the state at the beginning of what is checked: nothing
         self._before: list[AnyOperation] = []
@@ -55,7 +53,6 @@ class Judge:
         whole = self._with_before(history)
         verdict = check_recorded(rules, whole, BUDGET_STEPS)
         self.checked += len(history.operations)
-        self.undecided += verdict.outcome is Outcome.UNKNOWN
         self._is_known &= not rules.learns
         if verdict.outcome is not Outcome.VIOLATION:
             self._before = list(readings if rules.learns else whole.operations)

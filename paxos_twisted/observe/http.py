@@ -356,7 +356,6 @@ def make_site(
     admin: Mapping[str, Action],
     title: str = "paxosnode",
     address: str = "another port",
-    alive: Callable[[], str | None] = lambda: None,
     events: Callable[[], Any] = dict,
     count: Callable[[str, str], None] = lambda reason, text: None,
     pages: Mapping[str, Page] = MappingProxyType({}),
@@ -373,7 +372,6 @@ def make_site(
         admin: the action behind POST /admin/<name>.
         title: heads the page of links.
         address: where clients and peers connect.
-        alive: None, or the reason why a supervisor should restart the node. Answering at all is most of it.
         events: what /events shows as JSON.
         count: is told (reason, text) of connections that were closed: "full", "timeout", "slow".
         pages: further ones, by name.
@@ -383,7 +381,7 @@ def make_site(
     """
     clock = cast(Clock, reactor)
     orders = {name: _Order(name, action, needs_tls, guard) for name, action in admin.items()}
-    root = make_root(clock, registry, ready, status, orders, title=title, alive=alive, events=events)
+    root = make_root(clock, registry, ready, status, orders, title=title, events=events)
     for name, page in pages.items():
         _put(root, name.encode(), page)
     if needs_tls and not is_open:
@@ -403,7 +401,6 @@ def make_root(
     admin: "Mapping[str, _Order]",
     *,
     title: str,
-    alive: Callable[[], str | None],
     events: Callable[[], Any],
 ) -> Resource:
     """The tree of pages, see `make_site`."""
@@ -424,8 +421,8 @@ def make_root(
     root, orders = _Folder(), _Folder()
     _put(root, b"", Page("GET", lambda request: Reply(200, "text/html; charset=utf-8", _index(title, admin))))
     _put(root, b"metrics", Page("GET", lambda request: (open_metrics if _wants_open_metrics(request) else plain)()))
-    _put(root, b"livez", Page("GET", lambda request: _health(alive(), "alive")))
-    _put(root, b"readyz", Page("GET", lambda request: _health(ready(), "ready")))
+    _put(root, b"livez", Page("GET", lambda request: sentence(200, "alive")))
+    _put(root, b"readyz", Page("GET", lambda request: _readiness(ready())))
     _put(root, b"status", Page("GET", lambda request: status_page()))
     _put(root, b"events", Page("GET", lambda request: events_page()))
     _put(root, b"clock", Page("GET", lambda request: as_json(_clock())))
@@ -514,8 +511,8 @@ class _Order:
         return result.addCallbacks(done, failed) if isinstance(result, Deferred) else done(result)
 
 
-def _health(reason: str | None, word: str) -> Reply:
-    return sentence(200, word) if reason is None else sentence(503, f"not {word}: {reason}")
+def _readiness(why_not: str | None) -> Reply:
+    return sentence(200, "ready") if why_not is None else sentence(503, f"not ready: {why_not}")
 
 
 def _wants_open_metrics(request: Request) -> bool:

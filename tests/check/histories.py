@@ -14,7 +14,9 @@ from paxos_twisted.apps.bank.state_machine import (
     BankResult,
 )
 from paxos_twisted.apps.rules import Operation
-from paxos_twisted.check.command import BankHistory
+from paxos_twisted.check.history import History
+
+BankHistory = History[BankOp, BankResult]
 
 KINDS = (BALANCE, DEPOSIT, WITHDRAW, TRANSFER)
 

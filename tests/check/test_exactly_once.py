@@ -1,11 +1,11 @@
-"""The cheap checks: completions, and answers that fit."""
+"""The cheap check: answers must fit their requests."""
 
 import pytest
 
 from paxos_twisted.apps.bank.rules import BankModel
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, BankOp, BankResult
 from paxos_twisted.apps.rules import Operation
-from paxos_twisted.check.exactly_once import check_answers, check_completions
+from paxos_twisted.check.exactly_once import check_answers
 
 ANSWERS = [
     ("another account", BankOp(BALANCE, 1), BankResult(2, 5), "answered for account 2: that is the answer to another"),
@@ -23,22 +23,6 @@ def test_answers_that_do_not_fit_the_request(op: BankOp, result: BankResult, wan
     (finding,) = check_answers([Operation(0, 5, 1, op, 0, "ok", 1, result)], BankModel())
     assert finding.startswith("request 1 of client 5, ")
     assert want in finding
-
-
-def test_completions_of_operations_from_elsewhere() -> None:
-    op = BankOp(BALANCE, 1)
-    assert check_completions(
-        [
-            Operation(0, 5, 1, op, 0, "ok", 1, BankResult(1, 0)),
-            Operation(0, 5, 1, op, 2, "fail", 3),
-            Operation(0, 5, 2, op, 4, "ok", 5),
-            Operation(0, 5, 3, op, 7, "unknown", 6),
-        ]
-    ) == [
-        "request 1 of client 5 occurs twice",
-        "request 2 of client 5 is ok, but has no result",
-        "request 3 of client 5 ends before it is called",
-    ]
 
 
 def test_findings_are_bounded() -> None:

@@ -4,11 +4,10 @@ import random
 from pathlib import Path
 
 import pytest
-from histories import run
+from histories import BankHistory, run
 
 from paxos_twisted.apps.bank.rules import BankModel
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, BankOp, BankResult
-from paxos_twisted.check.command import BankHistory
 from paxos_twisted.check.history import HistoryError, read_history, write_history
 
 MODEL = BankModel()

@@ -4,13 +4,12 @@ import random
 import time
 
 import pytest
-from histories import Row, brute_force, history, mutate, run
+from histories import BankHistory, Row, brute_force, history, mutate, run
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from paxos_twisted.apps.bank.rules import BankModel
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, BankOp, BankResult
-from paxos_twisted.check.command import BankHistory
 from paxos_twisted.check.explain import explain
 from paxos_twisted.check.linearizability import LAZY, WIDER, check_linearizable
 from paxos_twisted.check.search import COMPLETE, Budget, Level, Search, Task

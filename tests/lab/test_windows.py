@@ -54,7 +54,7 @@ def test_what_happened_is_right_window_after_window(name: str) -> None:
         verdict = judge.check(history, readings)
         assert verdict.outcome is Outcome.OK, verdict.text
         total += len(history.operations)
-    assert (judge.checked, judge.undecided) == (total, 0)
+    assert judge.checked == total
 
 
 @pytest.mark.parametrize("name", APPLICATIONS)

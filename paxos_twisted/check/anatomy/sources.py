@@ -8,8 +8,6 @@ from typing import Any
 
 from paxos_twisted.check.anatomy.facts import Event, Step, Wait
 
-NS = 1_000_000_000
-
 
 def merged(*lists: Sequence[Event]) -> tuple[Event, ...]:
     """The events of several sources in the order of time. The same one from two sources (a log writes microseconds)
@@ -86,7 +84,7 @@ class Calls:
         return Wait(wait.client, wait.start_ns, wait.end_ns, wait.sent_ns, inside)
 
 
-def calls_of_history(lines: Iterable[bytes | str], prefix: str = "") -> list[Calls]:
+def calls_of_history(lines: Iterable[bytes | str]) -> list[Calls]:
     """The clients of a history. A line that was cut off at the end of the file is left out."""
     clients: dict[int, Calls] = {}
     for text in lines:
@@ -96,6 +94,6 @@ def calls_of_history(lines: Iterable[bytes | str], prefix: str = "") -> list[Cal
             continue
         process = line["process"]
         if process not in clients:
-            clients[process] = Calls(f"{prefix}{process + 1}")
+            clients[process] = Calls(str(process + 1))
         clients[process].take(line)
     return [clients[process] for process in sorted(clients)]

@@ -9,7 +9,7 @@ So the phases follow each other without gap or overlap, and their sum is the wai
 cluster has no leader costs nothing and is not counted: it would have had to wait anyway.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import pairwise
 
@@ -402,8 +402,3 @@ def _notes(facts: Facts, fault_ns: int | None) -> list[str]:
     if facts.uncertainty_ns > SUM_SPARE_MS * MS:
         found.append(f"clocks of nodes are known to {facts.uncertainty_ns / MS:.1f} ms only")
     return found
-
-
-def longest(waits: Sequence[Anatomy]) -> Anatomy | None:
-    """The one of the client that waited longest."""
-    return max(waits, key=lambda anatomy: anatomy.gap_ms, default=None)

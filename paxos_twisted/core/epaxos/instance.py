@@ -128,11 +128,6 @@ class Column:
         """Whether all that is known of a slot is that it is executed."""
         return self.is_executed(slot) and slot not in self.cells
 
-    @property
-    def highest_executed(self) -> Slot:
-        """The highest slot whose effect is in the state, holes below it or not."""
-        return max(self.above, default=self.executed)
-
 
 CHECKED_BELOW = 16
 """Executed instances of a column that are checked again and again."""

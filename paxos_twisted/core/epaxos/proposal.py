@@ -32,7 +32,7 @@ class Proposal:
     """
 
     __slots__ = (
-        "_accepts", "_answers", "_fast", "_own_accept", "_own_answer", "_slow", "asked", "began_ms", "deadline_ms",
+        "_accepts", "_answers", "_fast", "_own_accept", "_own_answer", "_slow", "asked", "deadline_ms",
         "instance", "is_accepting", "is_widened", "wait_ms",
     )  # fmt: skip
 
@@ -40,7 +40,6 @@ class Proposal:
         self.instance = instance
         self.asked = asked
         """Whose answers to the newest PreAccept or Accept are worth waiting for."""
-        self.began_ms = now_ms
         self.wait_ms = wait_ms
         self.deadline_ms = now_ms + wait_ms
         self.is_accepting = False

@@ -341,12 +341,9 @@ class LocalCluster:
         self.kill(*late)
         return late
 
-    def restart(self, node: NodeId, *, clean: bool = True) -> None:
-        """Stop (or kill) a node and start it again. Does not wait until it is ready."""
-        if clean:
-            self.stop(node)
-        else:
-            self.kill(node)
+    def restart(self, node: NodeId) -> None:
+        """Stop a node and start it again. Does not wait until it is ready."""
+        self.stop(node)
         self.start(node)
 
     def ours(self) -> list[NodeId]:

@@ -109,8 +109,6 @@ class Scenario:
     gap_ms: float | None = None
     timeout_share: float | None = None
     leader_changes: int | None = None
-    leaders: list[int | None] = field(default_factory=list)
-    """Before and after."""
     anatomies: list[Anatomy] = field(default_factory=list)
     """Of the client that waited longest, for each fault."""
     anatomies_of_clients: list[list[Anatomy]] = field(default_factory=list)
@@ -128,9 +126,9 @@ class Scenario:
     counts: dict[str, int] = field(default_factory=dict)
     """How many requests were answered, refused …"""
     reconnects: dict[str, int] = field(default_factory=dict)
+    """Why clients left a node, and how often."""
     film: str = ""
     """A page that plays what happened around the longest wait, or before a property was violated; "": there is none."""
-    """Why clients left a node, and how often."""
     seconds: float | None = None
     evidence: Evidence = field(default_factory=Evidence)
 
