@@ -1,16 +1,38 @@
-"""Every reachable state of a small model of a change of members. [rules 32-38]
+"""Every reachable state of two small models of a change of members. [rules 32-38]
 
-Nodes 0, 1 and 2 give way to 2 and 3. Rounds are left to the engines: a node votes once in a slot of its log, for any
-value, and a majority for one value decides. A vote that was sent may arrive at any time, or never.
+In both, a message that was sent may arrive at any time, again and again, or never.
 """
 
-from collections.abc import Iterator
-from itertools import product
-from typing import NamedTuple
+from collections.abc import Callable, Iterator
+from itertools import combinations, product
+from typing import NamedTuple, TypeVar
 
 import pytest
 
 from paxos_twisted.core.standing import has_taken_over
+from paxos_twisted.types import NO_ROUND
+
+State = TypeVar("State")
+
+
+def search(
+    first: State, after: Callable[[State, str], Iterator[State]], harm_in: Callable[[State], str], mutant: str
+) -> tuple[str, set[State]]:
+    """The first harm that is found, if any, and the states that were seen."""
+    seen, open_ones = {first}, [first]
+    while open_ones:
+        state = open_ones.pop()
+        if harm := harm_in(state):
+            return harm, seen
+        for new in after(state, mutant):
+            if new not in seen:
+                seen.add(new)
+                open_ones.append(new)
+    return "", seen
+
+
+# The seal. Nodes 0, 1 and 2 give way to 2 and 3. Rounds are left out: a node votes once in a slot of its log, for any
+# value, and a majority for one value decides.
 
 MEMBERS = "012", "23"
 VALUES = "aS", "b"
@@ -67,24 +89,15 @@ def harm_in(world: World) -> str:
     return "" if kept.issuperset(enumerate(world.answered)) else "DUR"
 
 
-def search(mutant: str) -> tuple[str, set[World]]:
-    seen, open_ones = {World()}, [World()]
-    while open_ones:
-        world = open_ones.pop()
-        if harm := harm_in(world):
-            return harm, seen
-        for node in range(len(world.disks)):
-            for disk, sent in steps_of(world, str(node), mutant):
-                disks = (*world.disks[:node], disk, *world.disks[node + 1 :])
-                after = World(disks, world.sent | sent, max(world.answered, disk.applied, key=len))
-                if after not in seen:
-                    seen.add(after)
-                    open_ones.append(after)
-    return "", seen
+def worlds_after(world: World, mutant: str) -> Iterator[World]:
+    for node in range(len(world.disks)):
+        for disk, sent in steps_of(world, str(node), mutant):
+            disks = (*world.disks[:node], disk, *world.disks[node + 1 :])
+            yield World(disks, world.sent | sent, max(world.answered, disk.applied, key=len))
 
 
 def test_the_rules_hold_in_every_state() -> None:
-    harm, seen = search("")
+    harm, seen = search(World(), worlds_after, harm_in, "")
     assert not harm
     assert {world.answered for world in seen if world.disks[:2] == (ERASED, ERASED)} >= {"Sb", "aS"}
 
@@ -100,4 +113,80 @@ def test_the_rules_hold_in_every_state() -> None:
     ],
 )
 def test_each_rule_is_needed(mutant: str, harm: str) -> None:
-    assert search(mutant)[0] == harm
+    assert search(World(), worlds_after, harm_in, mutant)[0] == harm
+
+
+# The first leader, in one slot of the next log. The seal names node 1. Nodes 0 and 1 may each campaign once, at any
+# time. As in the engine, the first round of a node is its id, and a campaign has a higher one.
+
+NODES = 3
+NAMED = 1
+CAMPAIGNS = {0: NODES, 1: NODES + 1}
+
+Vote = tuple[int, str]
+"""A round and a value."""
+
+
+class Node(NamedTuple):
+    rnd: int = NO_ROUND
+    vote: Vote = NO_ROUND, ""
+    role: str = ""
+    """Named, or a candidate. Only this is not on the disk."""
+
+
+class Log(NamedTuple):
+    nodes: tuple[Node, ...]
+    promises: frozenset[tuple[int, int, Vote]] = frozenset()
+    """Round, node and its last vote. The promise of a candidate is also its prepare."""
+    accepts: frozenset[Vote] = frozenset()
+    learns: frozenset[tuple[Vote, int]] = frozenset()
+
+
+def moves_of(log: Log, me: int, mutant: str) -> Iterator[tuple[Node, Log]]:
+    """What a node can become, and the log with what it sends then."""
+    node, crnd = log.nodes[me], CAMPAIGNS.get(me, NO_ROUND)
+
+    def proposals(rnd: int, values: str) -> Iterator[tuple[Node, Log]]:
+        return ((node._replace(role=""), log._replace(accepts=log.accepts | {(rnd, value)})) for value in values)
+
+    yield node._replace(role="named" if mutant == "first-round-again" and me == NAMED else ""), log  # a restart
+    if node.role == "named" and node.rnd == NO_ROUND:
+        yield from proposals(crnd if mutant == "first-round-not-lowest" else me, "ab")
+    for rnd in {crnd, *(rnd for rnd, _, _ in log.promises)}:
+        if rnd > node.rnd:
+            promised = Node(rnd, node.vote, "candidate" if rnd == crnd else "")
+            yield promised, log._replace(promises=log.promises | {(rnd, me, node.vote)})
+    if node.role == "candidate":
+        for votes in combinations([vote for rnd, _, vote in log.promises if rnd == crnd], NODES // 2 + 1):
+            yield from proposals(crnd, max(votes)[1] or "ab")
+    for vote in log.accepts:
+        if node.rnd <= vote[0] != node.vote[0]:
+            yield node._replace(rnd=vote[0], vote=vote), log._replace(learns=log.learns | {(vote, me)})
+
+
+def logs_after(log: Log, mutant: str) -> Iterator[Log]:
+    for me in range(NODES):
+        for node, new in moves_of(log, me, mutant):
+            yield new._replace(nodes=(*log.nodes[:me], node, *log.nodes[me + 1 :]))
+
+
+def decided_in(log: Log) -> set[Vote]:
+    return {vote for vote in log.accepts if sum(vote == cast for cast, _ in log.learns) > NODES // 2}
+
+
+def search_first_leader(mutant: str) -> tuple[str, set[Log]]:
+    named = (NAMED, 2) if mutant == "two-are-named" else (NAMED,)
+    first = Log(tuple(Node(role="named" if me in named else "") for me in range(NODES)))
+    return search(first, logs_after, lambda log: "AGR" * (len({value for _, value in decided_in(log)}) > 1), mutant)
+
+
+def test_the_first_leader_needs_no_phase1() -> None:
+    harm, seen = search_first_leader("")
+    assert not harm
+    assert any(decided_in(log) and not log.promises for log in seen)
+    assert any(len(decided_in(log)) == 1 + len(CAMPAIGNS) for log in seen)
+
+
+@pytest.mark.parametrize("mutant", ["first-round-again", "two-are-named", "first-round-not-lowest"])
+def test_each_condition_of_the_first_leader_is_needed(mutant: str) -> None:
+    assert search_first_leader(mutant)[0] == "AGR"
