@@ -6,7 +6,6 @@ import os
 import sqlite3
 import time
 from collections.abc import Callable, Iterator
-from copy import copy
 from pathlib import Path
 
 import click
@@ -110,8 +109,7 @@ def fetch(
         NodeError: the node does not give it.
         BackupError: it was damaged on the way.
     """
-    patient = copy(api)
-    patient.timeout_s = max(api.timeout_s, PATIENCE_S)
+    patient = api.with_timeout(max(api.timeout_s, PATIENCE_S))
     unfinished = file.with_name(f"{file.name}.unfinished")
     try:
         with _written(unfinished) as out, patient.long_order("backup", {"stale": is_stale}) as answer:

@@ -33,7 +33,15 @@ from paxos_twisted.net.reactor import DelayedCall
 from paxos_twisted.node.assemble import Parts
 from paxos_twisted.node.learner import Learned, Learner, passage_behind
 from paxos_twisted.node.since import Since
-from paxos_twisted.observe.node_api import LearnerStatus, NodeApi, NodeError, NodeStatus, all_statuses, apis_of
+from paxos_twisted.observe.node_api import (
+    TIMEOUT_S,
+    LearnerStatus,
+    NodeApi,
+    NodeError,
+    NodeStatus,
+    all_statuses,
+    apis_of,
+)
 from paxos_twisted.replica.bridge import cross, cross_as_learner
 from paxos_twisted.replica.inputs import Inputs
 from paxos_twisted.replica.tail import Ended, Place, Tail
@@ -52,7 +60,7 @@ SOON_S: Final = 0.2
 """A learner asks this often what is new. And a member that hears of a newer epoch gives the seal so long to come."""
 
 PATIENCE_S: Final = 10.0
-"""Until the others answer: they may have much to do."""
+"""For a member that gives its state: it may have much to do, and to begin again costs more."""
 
 log = Logger()
 
@@ -334,7 +342,8 @@ class Epochs(Service):
             learner.forget()
         if not learner.has_state:
             apis = self._apis_at(standing.seats)
-            seen = [status for status in all_statuses(apis).values() if isinstance(status, NodeStatus)]
+            statuses = all_statuses({node: api.with_timeout(TIMEOUT_S) for node, api in apis.items()})
+            seen = [status for status in statuses.values() if isinstance(status, NodeStatus)]
             seen = [status for status in seen if status.cluster == self._node.config.shared.cluster]
             found = _newest(seen, apis, standing, identity, place)
             if not standing.founders and (found is None or found.state is None):

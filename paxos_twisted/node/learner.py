@@ -22,7 +22,7 @@ from paxos_twisted.core.replicated import Assembly, ReplicatedState, SnapshotErr
 from paxos_twisted.core.users import Users
 from paxos_twisted.formats import problem_of
 from paxos_twisted.limits import TAIL_BYTES_MAX
-from paxos_twisted.observe.node_api import LearnerStatus, NodeApi, NodeError, NodeStatus
+from paxos_twisted.observe.node_api import TIMEOUT_S, LearnerStatus, NodeApi, NodeError, NodeStatus
 from paxos_twisted.replica.tail import RUN_BYTES, Place
 from paxos_twisted.storage.archive import Passage, PassageError, open_passage
 from paxos_twisted.storage.backup import Backup, BackupError, Head
@@ -196,10 +196,11 @@ class Learner:
         return [] if self.draft is None else self.draft.next_pieces()
 
     def _next(self, waits: bool) -> Passage | None:
-        troubles = []
+        """Ask one member after the other. A frozen one is soon passed over; if none answers, all may just be busy."""
+        troubles, timeout_s = [], TIMEOUT_S * 2**self._failures
         for api in self._sources:
             try:
-                passage = passage_behind(api, self._place, self._node, waits=waits)
+                passage = passage_behind(api.with_timeout(timeout_s), self._place, self._node, waits=waits)
             except (NodeError, PassageError) as error:
                 troubles.append(f"node {api.node}: {error}")
             else:

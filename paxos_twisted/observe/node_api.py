@@ -7,6 +7,7 @@ import ssl
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from copy import copy
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -225,6 +226,12 @@ class NodeApi:
         """With what we prove who we are, or why we cannot; None: the cluster speaks clear text."""
         self.timeout_s = timeout_s
         """For each part of an answer."""
+
+    def with_timeout(self, timeout_s: float) -> "NodeApi":
+        """The same pages, with more or less patience."""
+        api = copy(self)
+        api.timeout_s = timeout_s
+        return api
 
     def status(self) -> NodeStatus:
         """What the node says of itself.

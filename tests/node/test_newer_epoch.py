@@ -1,5 +1,6 @@
 """From whom a node takes the state when the members have changed without it."""
 
+from math import inf
 from typing import Any
 from unittest.mock import MagicMock
 
@@ -9,7 +10,9 @@ from paxos_twisted.config.config import make_config, parse
 from paxos_twisted.core.standing import Standing
 from paxos_twisted.node import epochs
 from paxos_twisted.node.learner import Learner
-from paxos_twisted.observe.node_api import MemberStatus, NodeStatus
+from paxos_twisted.observe.node_api import TIMEOUT_S, MemberStatus, NodeApi, NodeStatus, NodeUnreachable
+from paxos_twisted.replica.tail import Place
+from paxos_twisted.storage.archive import Passage
 from paxos_twisted.types import NO_SLOT, NodeId, Slot
 
 MEMBERS = [MemberStatus(node, f"db{node}:7101", "", f"disk {node}") for node in (1, 2, 3)]
@@ -60,3 +63,46 @@ def test_a_node_with_other_settings_does_not_catch_up() -> None:
     learner.begin([ahead(1, 20, ready=True, settings="others")], "disk 4")
     assert "node 1 has other settings" in learner.status.trouble
     assert not apis_at.called
+
+
+def waits_of_a_learner(monkeypatch: pytest.MonkeyPatch, *needs_s: float) -> tuple[Learner, list[float]]:
+    """A learner, and how long it has waited in vain each time. Its sources answer after so many seconds."""
+    waits = []
+
+    def passage_behind(api: NodeApi, place: Place, *_: object, **__: object) -> Passage:
+        if api.timeout_s < needs_s[api.node]:
+            waits.append(api.timeout_s)
+            raise NodeUnreachable("it has not answered")
+        return Passage(*place, 0, [], True, None)
+
+    monkeypatch.setattr("paxos_twisted.node.learner.passage_behind", passage_behind)
+    learner = Learner(NodeId(4), MagicMock(), MagicMock())
+    learner._state = MagicMock(seal=None)
+    learner._sources = [NodeApi(NodeId(node), None, epochs.PATIENCE_S) for node in range(len(needs_s))]
+    while learner.has_state and not learner.status.is_caught_up:
+        learner.follow("disk 4", waits=False)
+    return learner, waits
+
+
+@pytest.mark.parametrize(
+    ("needs_s", "is_caught_up", "waits"),
+    [
+        pytest.param((inf, 0), True, [2], id="another member is soon asked in place of a frozen one"),
+        pytest.param((7,), True, [2, 4], id="the state is not given up because its only source is slow"),
+        pytest.param((inf,), False, [2, 4, 8], id="it is if that one is frozen"),
+    ],
+)
+def test_a_learner_waits_longer_only_if_nobody_answers(
+    monkeypatch: pytest.MonkeyPatch, needs_s: tuple[float, ...], is_caught_up: bool, waits: list[float]
+) -> None:
+    learner, waited = waits_of_a_learner(monkeypatch, *needs_s)
+    assert (learner.status.is_caught_up, waited) == (is_caught_up, waits)
+
+
+def test_a_frozen_node_delays_the_search_for_a_source_only_a_little(monkeypatch: pytest.MonkeyPatch) -> None:
+    asked = MagicMock(return_value={})
+    monkeypatch.setattr(epochs, "all_statuses", asked)
+    monkeypatch.setattr(epochs, "Since", MagicMock())
+    node = MagicMock(node=1, config=parse(make_config(3, cluster="demo"), "cluster.yml"))
+    epochs.Epochs(node)._search(Standing(), "disk 1", ("", NO_SLOT))
+    assert {api.timeout_s for api in asked.call_args.args[0].values()} == {TIMEOUT_S}
