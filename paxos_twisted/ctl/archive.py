@@ -12,10 +12,10 @@ from typing import Any, Final
 import click
 
 from paxos_twisted.config.config import Config
-from paxos_twisted.ctl.backup_commands import fetch, least_busy
+from paxos_twisted.ctl.backup_commands import fetch, least_busy, present_members
 from paxos_twisted.ctl.command_line import Settings, fail, print_json, with_settings
 from paxos_twisted.ctl.replay import Stretch, check_archive, date, disk_failed
-from paxos_twisted.observe.node_api import NodeApi, NodeError, NodeRefused, NodeStatus, all_statuses
+from paxos_twisted.observe.node_api import NodeApi, NodeError, NodeRefused
 from paxos_twisted.storage.archive import BACKUP, GONE, LOG, LogFile, PassageError, logs_in, newest_log
 from paxos_twisted.storage.backup import BackupError, Head
 from paxos_twisted.storage.directory import Lock
@@ -136,10 +136,7 @@ class Archive:
 
     def _look(self) -> dict[NodeId, NodeApi]:
         """See who the members are now."""
-        seen = [one for one in all_statuses(self._apis).values() if isinstance(one, NodeStatus) and one.members]
-        if seen:
-            newest = max(seen, key=lambda status: status.epoch)
-            self._apis = {NodeId(one.node): self._settings.api(self._config, one) for one in newest.members}
+        self._apis = present_members(self._settings, self._config, self._apis)
         return self._apis
 
     def _choice(self) -> Iterator[NodeApi]:

@@ -85,9 +85,20 @@ def backup(settings: Settings, file: Path, node: int | None, stale: bool, verify
             if not tries_left:
                 fail(f"node {asked.node}: {error}")
             time.sleep(AGAIN_S)
+            if node is None:  # the file may name only nodes that have left
+                apis = present_members(settings, config, apis)
         else:
             _say(settings, file, found, f"was written in {time.monotonic() - started:.1f} s, from node {asked.node}")
             return
+
+
+def present_members(settings: Settings, config: Config, apis: dict[NodeId, NodeApi]) -> dict[NodeId, NodeApi]:
+    """The pages of the newest members of which these nodes know; their own, if none of them answers."""
+    seen = [one for one in all_statuses(apis).values() if isinstance(one, NodeStatus) and one.members]
+    if not seen:
+        return apis
+    newest = max(seen, key=lambda status: status.epoch)
+    return {NodeId(one.node): settings.api(config, one) for one in newest.members}
 
 
 def least_busy(apis: dict[NodeId, NodeApi]) -> NodeApi | None:

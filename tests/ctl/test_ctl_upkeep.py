@@ -13,7 +13,7 @@ from statuses import DEAD, status
 from paxos_twisted.config.config import load, make_config
 from paxos_twisted.ctl import archive, backup_commands, main
 from paxos_twisted.ctl.command_line import Settings
-from paxos_twisted.observe.node_api import DiskStatus, LearnerStatus, MemberStatus, NodeApi, NodeStatus
+from paxos_twisted.observe.node_api import DiskStatus, LearnerStatus, MemberStatus, NodeApi, NodeRefused, NodeStatus
 from paxos_twisted.types import NodeId
 
 CAUGHT_UP = LearnerStatus(9, is_caught_up=True)
@@ -159,6 +159,19 @@ def test_another_node_gives_the_backup_if_the_first_one_dies(nodes: Nodes, monke
     nodes.run(member(1), member(2), member(3))
     monkeypatch.setattr(backup_commands, "fetch", fetch)
     assert "from node 3" in nodes.type(f"backup {nodes.config.with_name('one.backup')}").stdout
+
+
+def test_a_backup_with_an_old_file_comes_from_a_member(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fetch(api: NodeApi, file: Path, is_stale: bool) -> Mock:
+        if api.node == 1:
+            raise NodeRefused("node 1 is no member any more", 403)
+        file.touch()
+        return Mock(head=Mock(date_ms=0))
+
+    nodes.run(member(4))
+    nodes.at[member(1).http] = status(1, ready=False, epoch=1, members=[member(4)])
+    monkeypatch.setattr(backup_commands, "fetch", fetch)
+    assert "from node 4" in nodes.type(f"backup {nodes.config.with_name('one.backup')}").stdout
 
 
 def test_nothing_is_rescued_while_another_node_reads_its_log(nodes: Nodes) -> None:
