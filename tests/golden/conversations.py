@@ -167,17 +167,20 @@ class Line:
         """Send a frame."""
         self.socket.sendall(frame(payload))
 
-    def expect(self, payload: bytes, repeat: Callable[[], object]) -> None:
-        """Wait until node 1 has said this. It may have missed something: then `repeat` is called now and then."""
+    def expect(self, payload: bytes, repeat: Callable[[], object], *, counts_once: bool) -> None:
+        """Wait until node 1 has said this. It may have missed something: then `repeat` is called now and then.
+        `counts_once`: to be expected again, it must be said again."""
         wanted, since_s = _gist(payload), monotonic()
         deadline = since_s + WAIT_S
-        while not any(begins_with(one, wanted) for one in self._heard):
+        while not (fitting := [one for one in self._heard if begins_with(one, wanted)]):
             assert monotonic() < deadline, f"node 1 does not say {wanted}, but {self._heard[-20:]}"
             if select([self.socket], [], [], AGAIN_S)[0]:
                 self._heard += map(_gist, self.hear())
             if monotonic() - since_s >= AGAIN_S:
                 since_s = monotonic()
                 repeat()
+        if counts_once:
+            self._heard.remove(fitting[0])
 
 
 def _gist(payload: bytes) -> Any:
@@ -235,7 +238,8 @@ def played(config: Config, recorded: Config) -> Iterator[Callable[[list[Turn]], 
                 for old, new in swaps:
                     payload = payload.replace(old.encode(), new.encode())
                 if turn.is_ours:
-                    line(turn.line).expect(payload, repeat)
+                    # A client that went on before a repetition is answered could get two answers in one frame.
+                    line(turn.line).expect(payload, repeat, counts_once=turn.line == "client")
                 elif payload:
                     line(turn.line).say(payload)
                     said.get(turn.line, []).append(payload)
