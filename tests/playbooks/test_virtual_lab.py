@@ -378,9 +378,10 @@ def test_another_version_comes_and_goes_under_load(run: Run, tmp_path: Path) -> 
         file.write("\nfrom paxos_twisted.lab.next_version import pretend\npretend()\n")
     source = ("-e", f"cluster_source={tmp_path / 'next'}", "-e", f"cluster_build_dir={tmp_path / 'build'}")
     status = "sudo paxosctl --config /etc/paxosnode/cluster.yml --output json status"
-    for words, count in ((source, 3), ((), 0)):
+    for_good = ("-e", "upgrade_for_good=yes")  # nothing is new in this version: the shortest step that a load can have
+    for words, loads, count in ((source, 1, 3), (for_good, 2, 0)):
         output = run(*playbook("upgrade", *words))
-        assert "none failed" in output
+        assert output.count("none failed") == loads
         assert run("./paxoslab", "ssh", "node1", status).count('"version": "0.3.0"') == count
 
 

@@ -34,6 +34,7 @@
       - --unit=paxos-load
       - --collect
       - --property=StandardOutput=truncate:/run/paxos-load.json
+      - --property=RuntimeDirectory=paxos-load
       - --property=KillSignal=SIGINT
       - --property=TimeoutStopSec=30
       - /usr/local/bin/{{ cluster_client }}
@@ -44,6 +45,17 @@
       - --requests=1000000
       - --rate=100
       - --no-progress
+      - --metrics-file=/run/paxos-load/metrics
   changed_when: false
   when: cluster_load | bool
+  run_once: true
+
+# A short step could be over before the program has started.
+- name: Wait until the load is answered
+  ansible.builtin.wait_for:
+    path: /run/paxos-load/metrics
+    search_regex: bankclient_request_duration_seconds_count\S* [1-9]
+    timeout: 60
+    msg: The load gets no answer. Does the cluster serve? See `journalctl --unit=paxos-load`.
+  when: cluster_load | bool and not ansible_check_mode
   run_once: true
