@@ -80,6 +80,19 @@
   roles:
     - role: paxosnode
 
+# Not before the nodes have accepted the release: one that is too old for the cluster could not even make a backup.
+- name: Use the commands of the release
+  hosts: paxosnodes:clients
+  gather_facts: false
+  become: true
+  any_errors_fatal: true
+  tags: [nodes, clients, install]
+  tasks:
+    - name: Use the commands of the release
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: commands
+
 - name: Start nodes that do not run
   hosts: paxosnodes
   gather_facts: false

@@ -153,3 +153,11 @@ def test_an_unknown_scenario_is_told_with_those_there_are() -> None:
     words = ("-i", "inventories/virtual", "failover_test.yml", "-e", "crash_test_scenarios=leader-kiled")
     output = " ".join(run(program("ansible-playbook"), *words, code=2).split())
     assert "There is no scenario leader-kiled. There are one-client," in output
+
+
+def test_a_release_that_the_nodes_refuse_does_not_replace_the_commands() -> None:
+    """After `members upgrade` those of the older version can make no backup."""
+    plays = [yaml.safe_dump(play) for play in read(ANSIBLE / "prepare.yml")]
+    checked, used = ([words in play for play in plays].index(True) for words in ("role: paxosnode", "from: commands"))
+    assert checked < used
+    assert "current" not in (ANSIBLE / "roles/cluster/tasks/release.yml").read_text()
