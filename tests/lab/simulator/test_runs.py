@@ -69,6 +69,11 @@ def test_the_only_disk_that_has_a_seal_is_not_erased() -> None:
     assert not run_seed(4028, plan=plan).error
 
 
+def test_a_backup_may_acknowledge_what_an_earlier_view_has_committed_behind_a_seal() -> None:
+    """Nobody applies those slots. The simulator must know all the same that they are committed."""
+    assert not run_seed(8705, world=World("primary-backup", "kv")).error
+
+
 def test_a_late_introduction_shuts_nobody_out() -> None:
     """It is from before its node took part, and is the first one that a peer hears after its restart."""
     assert not run_seed(638, world=World("epaxos")).error

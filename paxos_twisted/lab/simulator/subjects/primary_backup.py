@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from paxos_twisted.core.application import Application
-from paxos_twisted.core.command import split_run
+from paxos_twisted.core.command import Seal, split_run
 from paxos_twisted.core.detectors.failure import DELAY_GROWTH_MAX
 from paxos_twisted.core.primary_backup.messages import Ack, Commit, Deposed, NewView, Standing, Update, ViewPart
 from paxos_twisted.core.primary_backup.replica import PrimaryBackup
@@ -191,10 +191,18 @@ class PrimaryBackupInvariants(LogInvariants):
                 f"{self.durable_epoch[node]}"
             )
         for slot in range(len(self.commands), ack.slot + 1):
-            if (slot, ack.epoch) not in self.held[node]:
+            if (slot, ack.epoch) not in self.held[node] and not self._is_committed_behind_seal(slot):
                 self.broken_promise(
                     f"PRO: node {node} acknowledges slot {slot} of epoch {ack.epoch}, which is not durable"
                 )
+
+    def _is_committed_behind_seal(self, slot: Slot) -> bool:
+        """Nobody applies such a slot, so it is not among `commands`. But a whole view holds it."""
+        is_sealed = bool(self.commands) and type(self.commands[-1]) is Seal
+        return is_sealed and any(self._is_held_by(view, slot) for view in self.epochs.values())
+
+    def _is_held_by(self, view: View, slot: Slot) -> bool:
+        return all((slot, view.epoch) in self.held[member] for member in view.members)
 
     # ---- the disk
 
@@ -259,11 +267,7 @@ class PrimaryBackupInvariants(LogInvariants):
         contradiction = f"AGR: node {node} applies slot {slot}; there is no view whose members all hold that"
         committed: list[Epoch] = []
         for epoch, view in sorted(self.epochs.items()):
-            if (
-                epoch < lowest
-                or self.given.get((slot, epoch)) != value
-                or not all((slot, epoch) in self.held[member] for member in view.members)
-            ):
+            if epoch < lowest or self.given.get((slot, epoch)) != value or not self._is_held_by(view, slot):
                 continue
             # A later primary may have given the same command to the same slot, because its client has repeated it or
             # because it had it from this epoch: then it need not have been committed in this one.
