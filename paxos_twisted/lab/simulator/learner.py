@@ -28,6 +28,11 @@ class Pages:
         self._cluster = cluster
         self._asker = asker
 
+    def with_timeout(self, timeout_s: float) -> "Pages":
+        """Answers come at once, or never."""
+        del timeout_s
+        return self
+
     @contextmanager
     def long_order(self, name: str, order: dict[str, Any]) -> Iterator[BytesIO]:
         """A backup, or a passage of the log."""
