@@ -5,13 +5,12 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
-from histories import Row, history
+from histories import BankHistory, Row, history
 
 from paxos_twisted.apps.bank.rules import BankModel
 from paxos_twisted.apps.bank.state_machine import BALANCE, BankOp, BankResult
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.check.command import (
-    BankHistory,
     check_history,
     check_history_command,
     check_recorded,
