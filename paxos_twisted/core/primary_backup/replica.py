@@ -245,6 +245,7 @@ class PrimaryBackup(LogMember):
         super().on_link(node, state)
         if state is LinkState.UP:
             self._refused.discard(node)
+            self.serving.on_link_up(node)
         elif state is LinkState.REFUSED:
             self._refused.add(node)
             if node == self.leader:

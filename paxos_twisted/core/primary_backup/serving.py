@@ -151,6 +151,17 @@ class Serving:
             if follower.next <= primary.end and node not in primary.view.members:
                 self.replica.told_bytes += len(entry.body)
 
+    def on_link_up(self, node: NodeId) -> None:
+        """What was sent to `node` before is lost. Clients may wait for it, so it is sent again at once."""
+        primary = self.primary
+        if primary is None or not (follower := primary.followers[node]).is_sent:
+            return
+        if not follower.has_entered:
+            self.outbox.send((node,), self.new_view(primary))
+        if follower.flight_bytes:
+            follower.rewind(self.log.first, follower.resend_ms)
+            self.stream(primary, node, follower)
+
     def on_ack(self, ack: Ack) -> None:
         """A node has more than before."""
         primary = self.primary

@@ -39,6 +39,23 @@ def test_the_lowest_id_begins_and_the_others_queue_up() -> None:
     assert [cluster[node].leader for node in (1, 2, 3, 4)] == [1, 1, 1, 1]
 
 
+@pytest.mark.parametrize("has_entered", [True, False])
+def test_a_backup_that_connects_late_is_sent_at_once_what_it_has_missed(has_entered: bool) -> None:
+    cluster, late = world(5), NodeId(2)
+    cluster.cut.add((NodeId(1), late))
+    if not has_entered:
+        cluster.kill(5)
+        cluster.run_until(lambda: cluster[1].entered.epoch > cluster[late].entered.epoch)
+    (command,) = cluster.propose(1)
+    cluster.settle()
+    assert command not in cluster.line
+    cluster.cut.clear()
+    cluster[1].on_link(late, LinkState.UP)
+    cluster.collect(NodeId(1))
+    cluster.settle()  # no time passes
+    assert command in cluster.line
+
+
 def test_nothing_is_committed_before_every_backup_has_it() -> None:
     cluster = world()
     cluster.propose(1)
