@@ -198,8 +198,8 @@ class PrimaryBackupInvariants(LogInvariants):
 
     def _is_committed_behind_seal(self, slot: Slot) -> bool:
         """Nobody applies such a slot, so it is not among `commands`. But a whole view holds it."""
-        is_sealed = bool(self.commands) and type(self.commands[-1]) is Seal
-        return is_sealed and any(self._is_held_by(view, slot) for view in self.epochs.values())
+        last: object = self.commands[-1] if self.commands else None
+        return type(last) is Seal and any(self._is_held_by(view, slot) for view in self.epochs.values())
 
     def _is_held_by(self, view: View, slot: Slot) -> bool:
         return all((slot, view.epoch) in self.held[member] for member in view.members)
