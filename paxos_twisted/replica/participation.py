@@ -458,6 +458,7 @@ class Participation:
         if not peer.is_linked or (self.takes_part and not self._can_speak):
             return
         is_forgotten = self.part is Part.FORGOTTEN
+        has_waited = self.part is Part.ASKING and bool(self._complaint)  # then the word that it is shut out may be lost
         introduction = Introduction(
             sender=self._node,
             identity=self.identity,
@@ -473,7 +474,7 @@ class Participation:
             answered="" if told is None else told.process,
             refusal="" if is_forgotten else peer.refusal,
             is_forgotten=is_forgotten,
-            wants_answer=not (peer.is_open or peer.problem or is_forgotten),
+            wants_answer=has_waited or not (peer.is_open or peer.problem or is_forgotten),
         )
         is_due = introduction.wants_answer and self._now_ms - peer.said_ms >= REPEAT_MS
         if peer.said is None or is_due or _gist(introduction) != _gist(peer.said):

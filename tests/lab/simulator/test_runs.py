@@ -74,6 +74,11 @@ def test_a_backup_may_acknowledge_what_an_earlier_view_has_committed_behind_a_se
     assert not run_seed(8705, world=World("primary-backup", "kv")).error
 
 
+def test_a_node_with_an_empty_disk_asks_again_if_the_refusals_were_lost() -> None:
+    """It has found fault with all members itself, so nobody owes anybody an answer."""
+    assert not run_seed(5173, world=World("epaxos", "chat")).error
+
+
 def test_a_late_introduction_shuts_nobody_out() -> None:
     """It is from before its node took part, and is the first one that a peer hears after its restart."""
     assert not run_seed(638, world=World("epaxos")).error
