@@ -9,6 +9,7 @@ from typing import Final
 
 import msgspec
 
+from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.core.application import Number
 from prometheus.recording import (
     FSYNC_P99,
@@ -329,6 +330,8 @@ def of_number(number: Number) -> Query:
     return Query(f"max by ({label}) ({value})", f"{{{{{label}}}}}" if number.label else NODE, empty_when=reason)
 
 
+OF_NUMBERS: Final = tuple(of_number(number) for app in APPLICATIONS.values() for number in app.state_machine().numbers)
+"""No panel names these. The tests find them here, and learn when each may be empty."""
 FOLLOWERS: Final = gauge("paxos_feed_followers")
 FEED_EVENTS: Final = rate("paxos_feed_events_total", "node", NODE)
 
