@@ -80,9 +80,9 @@ def _is_quiet(cluster: "Cluster") -> bool:
 
 def _have_been_told(cluster: "Cluster") -> bool:
     """No node waits for ever, and nobody knows why. A copy of a member's directory waits for all members, so also
-    for one that is lost, and says so."""
-    lost = cluster.banned.intersection(cluster.members)
-    disks = {node: cluster.disk(node) for node in lost}
+    for one that is lost or refuses to start, and says so."""
+    lost = set(cluster.members) - set(cluster.live())
+    disks = {node: cluster.disk(node) for node in lost & cluster.banned}
     copies = {node for node, disk in disks.items() if disk.image is not None and disk.standing().has_taken_part}
     excused = {node for node in copies if len(lost) > 1 and cluster.nodes[node].epoch == cluster.membership.epoch}
     drivers = [cluster.nodes[node].driver for node in cluster.banned - excused]

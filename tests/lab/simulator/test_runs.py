@@ -79,6 +79,11 @@ def test_a_node_with_an_empty_disk_asks_again_if_the_refusals_were_lost() -> Non
     assert not run_seed(5173, world=World("epaxos", "chat")).error
 
 
+def test_a_copy_may_wait_for_a_member_whose_log_is_damaged() -> None:
+    """That member refuses to start, so it is as lost as one with an empty disk."""
+    assert not run_seed(712, world=World("epaxos", "kv")).error
+
+
 def test_a_late_introduction_shuts_nobody_out() -> None:
     """It is from before its node took part, and is the first one that a peer hears after its restart."""
     assert not run_seed(638, world=World("epaxos")).error
