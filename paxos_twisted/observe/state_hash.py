@@ -13,8 +13,8 @@ WAIT_S = 0.5
 """Whoever asks waits for a new digest so long at most. Then the one before must do."""
 
 REST = 9
-"""After a digest that took t seconds the next one begins t * REST seconds later at the earliest: whoever asks all the
-time costs a tenth of a core at most."""
+"""After t seconds of work it rests for t * REST seconds: whoever asks all the time costs a tenth of a core at most.
+While commands are applied it rests after each piece, else after the whole digest."""
 
 
 class StateHash(NamedTuple):
@@ -38,6 +38,7 @@ class StateHasher:
         self._newest = StateHash(NO_SLOT, "")
         self._rest_until = float("-inf")
         self._started = 0.0
+        self._worked_s = 0.0  # since then
         self._picture: Picture | None = None
         self._waiting: list[Deferred[StateHash]] = []
         self._is_stopped = False
@@ -55,8 +56,8 @@ class StateHasher:
         if self._picture is None:
             self._picture = self._state.photograph()
             self._covered = self._coverage()
-            self._started = self._clock.seconds()
-            self._clock.callLater(0, self._step)
+            self._started, self._worked_s = self._clock.seconds(), 0.0
+            self._clock.callLater(0, self._step, self._state.applied)
         return deferred
 
     def stop(self) -> None:
@@ -65,19 +66,24 @@ class StateHasher:
         self._picture = None
         self._answer()
 
-    def _step(self) -> None:
+    def _step(self, applied: Slot) -> None:
+        """`applied`: how far the state was at the step before."""
         picture = self._picture
         if picture is None:
             return
-        if picture.next_piece() is not None:  # a few milliseconds at most
-            if self._clock.seconds() - self._started >= WAIT_S:
+        begun = self._clock.seconds()
+        piece = picture.next_piece()  # a few milliseconds at most
+        now = self._clock.seconds()
+        self._worked_s += now - begun
+        if piece is not None:
+            if now - self._started >= WAIT_S:
                 self._answer()
-            self._clock.callLater(0, self._step)
+            is_busy = self._state.applied != applied
+            self._clock.callLater(REST * (now - begun) if is_busy else 0, self._step, self._state.applied)
             return
         self._newest = StateHash(picture.slot, picture.digest(), self._covered)
         self._picture = None
-        now = self._clock.seconds()
-        self._rest_until = now + REST * (now - self._started)
+        self._rest_until = self._started + (1 + REST) * self._worked_s
         self._answer()
 
     def _answer(self) -> None:
