@@ -226,6 +226,7 @@ class Epochs(Service):
         members = [seat.node for seat in epoch.seats]
         names = ", ".join(map(str, members))
         log.info("epoch {epoch} begins, with the members {members}", epoch=epoch.number, members=names)
+        self._node.events.happenings.note("sealed")
         is_led = epoch.leader != NO_NODE and not participation.standing.founders  # other learners would only delay it
         staying = members if node in members and not is_led else []
         parts.links.stop(keep_to=staying, keep_from=staying)

@@ -173,6 +173,7 @@ EVENTS: Final = {
     "view_asked": "asks for view {rnd}, with itself as primary",
     "view": "goes over to view {rnd}: node {peer} is primary",
     "joined": "may take part: all others have said so",
+    "sealed": "goes on to the next epoch: the members or the format change",
     "refused": "does not speak with node {peer}, which has forgotten something",
     "forgotten": "has forgotten something, and never takes part again",
     "diverged": "finds that node {peer} has ANOTHER STATE",

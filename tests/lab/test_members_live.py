@@ -74,6 +74,7 @@ def test_a_new_node_learns_first_and_a_removed_one_sends_clients_on(tmp_path: Pa
         place = place_of(file)
         upkeep.join(cluster)
         assert place_of(file) == place, "it has written its state before the seal, and no new log behind it"
+        assert "sealed" in [one.event for one in cluster.apis[THREE].events()]
         cluster.restart(ONE)
         cluster.wait_ready()
         after = since_ms()
