@@ -4,8 +4,9 @@
 
 One client deposits without a pause, over encrypted connections. First paxosctl upgrades the format. Then, in each turn,
 it lets five members become three, one, three and five again, and moves the leader in between. The table shows the
-longest time between two answers while the command ran. With `status`, which changes nothing, that is the noise of the
-machine. With --slow-disk the writes that lie one behind the other count most, and the noise least.
+longest time between two answers: in the step itself, and while the whole command ran. The latter includes snapshots.
+With `status`, which changes nothing, it is the noise of the machine. With --slow-disk the writes that lie one behind
+the other count most, and the noise least.
 """
 
 import shutil
@@ -13,7 +14,9 @@ import time
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from statistics import median, quantiles
+from itertools import pairwise
+from math import inf
+from statistics import quantiles
 
 import click
 from paxos_twisted_client.library.connect import connect
@@ -30,6 +33,7 @@ from paxos_twisted.lab.local import upkeep
 from paxos_twisted.lab.local.client_runs import ClientRun
 from paxos_twisted.lab.local.cluster import READY_S, LocalCluster
 from paxos_twisted.lab.local.harmed import SLOW, SLOW_MS
+from paxos_twisted.observe.cluster_events import collect
 from paxos_twisted.observe.node_api import NodeStatus
 from paxos_twisted.storage.directory import begin, create, first_state
 from paxos_twisted.types import NodeId, Slot
@@ -39,6 +43,10 @@ FIRST, SECOND = (NodeId(1), NodeId(2)), (NodeId(3), NodeId(4))
 
 SETTLE_S = 1.5
 """Before each command the client has so long to make its spare connections."""
+
+STEP_EVENTS = "sealed", "leader", "view"
+STEP_S = 0.25
+"""A wait belongs to the step if it lasts into this time after the first of these events, at any node."""
 
 LOAD = "--bench", "--requests=100000000", "--clients=8", "--outstanding=32", "--no-progress"
 
@@ -57,9 +65,19 @@ def fill(cluster: LocalCluster, accounts: int) -> None:
     begin(made, shared.cluster)
 
 
-def measure(cluster: LocalCluster, turns: int) -> dict[str, list[float]]:
-    """The longest waits, in milliseconds, by what was done."""
-    waits: dict[str, list[float]] = defaultdict(list)
+def longest(cluster: LocalCluster, answers: list[float]) -> tuple[float, float]:
+    """The longest time between two of these dates, in milliseconds: in the step itself (0 if there was none), and of
+    all."""
+    events = [event for node in collect(cluster.apis).nodes.values() for event in node.events]
+    dates = [event.time_ns / 1e9 for event in events if event.event in STEP_EVENTS]
+    begun = min((date for date in dates if date > answers[0]), default=inf)
+    waits = [(begun < end and start < begun + STEP_S, (end - start) * 1e3) for start, end in pairwise(answers)]
+    return max((wait for is_in_step, wait in waits if is_in_step), default=0), max(wait for _, wait in waits)
+
+
+def measure(cluster: LocalCluster, turns: int) -> dict[str, list[tuple[float, float]]]:
+    """The `longest` waits, by what was done."""
+    waits: dict[str, list[tuple[float, float]]] = defaultdict(list)
 
     def renew(nodes: tuple[NodeId, ...]) -> None:
         def have_learned() -> bool:
@@ -76,15 +94,14 @@ def measure(cluster: LocalCluster, turns: int) -> dict[str, list[float]]:
 
         def step(name: str, *words: object) -> None:
             settled = time.monotonic() + SETTLE_S
-            while (last := time.monotonic()) < settled:
+            while time.monotonic() < settled:
                 bank.deposit(1, 1)
-            command, longest = operator.submit(upkeep.paxosctl, cluster.config_path, *words), 0.0
+            answers, command = [time.time()], operator.submit(upkeep.paxosctl, cluster.config_path, *words)
             while not command.done():
                 bank.deposit(1, 1)
-                before, last = last, time.monotonic()
-                longest = max(longest, last - before)
+                answers.append(time.time())
             command.result()
-            waits[name].append(longest * 1e3)
+            waits[name].append(longest(cluster, answers))
 
         def hand_over(size: int) -> None:
             if cluster.config.shared.engine != "epaxos":
@@ -104,6 +121,12 @@ def measure(cluster: LocalCluster, turns: int) -> dict[str, list[float]]:
     return waits
 
 
+def spread(waits: tuple[float, ...]) -> str:
+    """A cell of the table."""
+    low, middle, high = quantiles(waits, method="inclusive") if len(waits) > 1 else waits * 3
+    return f"{middle:.0f} ({low:.0f}–{high:.0f}), {max(waits):.0f}" if high else "–"
+
+
 @click.command()
 @click.option("--engine", type=click.Choice(sorted(ENGINES)), default="multipaxos", show_default=True)
 @click.option("--accounts", default=0, show_default=True, type=click.IntRange(0), help="The size of the state.")
@@ -114,11 +137,10 @@ def main(engine: str, accounts: int, turns: int, slow_disk: bool, load: bool) ->
     """Measure how long a client waits for a change of members, and for a hand-over."""
     table = Table(
         "during",
-        "median ms",
-        "middle half",
-        "least",
-        "most",
+        "the step itself",
+        "the whole command",
         title=f"The longest wait, {engine}, {accounts:,} accounts",
+        caption="ms: median (middle half), most",
     )
     with (
         scratch() as place,
@@ -133,9 +155,7 @@ def main(engine: str, accounts: int, turns: int, slow_disk: bool, load: bool) ->
         if load:
             others.enter_context(ClientRun("bankclient", LOAD, cluster.config_path, place / "load"))
         for name, waits in measure(cluster, turns).items():
-            low, _, high = quantiles(waits, method="inclusive") if len(waits) > 1 else waits * 3
-            spread = f"{low:.0f} to {high:.0f}", f"{min(waits):.0f}", f"{max(waits):.0f}"
-            table.add_row(name, f"{median(waits):.0f}", *spread)
+            table.add_row(name, *map(spread, zip(*waits, strict=True)))
     Console().print(table)
 
 
