@@ -26,6 +26,7 @@ from rich.table import Table
 from benchmarks.options import COUNT
 from benchmarks.running import scratch
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp
+from paxos_twisted.clock import date_ns
 from paxos_twisted.core.registry import ENGINES
 from paxos_twisted.core.replicated import ReplicatedState
 from paxos_twisted.formats import OLDEST
@@ -66,11 +67,11 @@ def fill(cluster: LocalCluster, accounts: int) -> None:
 
 
 def longest(cluster: LocalCluster, answers: list[float]) -> tuple[float, float]:
-    """The longest time between two of these dates, in milliseconds: in the step itself (0 if there was none), and of
+    """The longest time between two of these moments, in milliseconds: in the step itself (0 if there was none), and of
     all."""
     events = [event for node in collect(cluster.apis).nodes.values() for event in node.events]
-    dates = [event.time_ns / 1e9 for event in events if event.event in STEP_EVENTS]
-    begun = min((date for date in dates if date > answers[0]), default=inf)
+    moments = [(event.time_ns - date_ns(0)) / 1e9 for event in events if event.event in STEP_EVENTS]
+    begun = min((moment for moment in moments if moment > answers[0]), default=inf)
     waits = [(begun < end and start < begun + STEP_S, (end - start) * 1e3) for start, end in pairwise(answers)]
     return max((wait for is_in_step, wait in waits if is_in_step), default=0), max(wait for _, wait in waits)
 
@@ -96,10 +97,10 @@ def measure(cluster: LocalCluster, turns: int) -> dict[str, list[tuple[float, fl
             settled = time.monotonic() + SETTLE_S
             while time.monotonic() < settled:
                 bank.deposit(1, 1)
-            answers, command = [time.time()], operator.submit(upkeep.paxosctl, cluster.config_path, *words)
+            answers, command = [time.monotonic()], operator.submit(upkeep.paxosctl, cluster.config_path, *words)
             while not command.done():
                 bank.deposit(1, 1)
-                answers.append(time.time())
+                answers.append(time.monotonic())
             command.result()
             waits[name].append(longest(cluster, answers))
 
