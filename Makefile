@@ -22,7 +22,7 @@ PIP := $(BIN)/python -m pip --disable-pip-version-check --no-input
 # Where this is set, as in many containers, every program compiles its modules anew, and pytest all tests: 10 s a process.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help setup demo test test-lab test-pages unit lint sim mutants golden soak bench alone engines fuzz pictures gallery wheel clean
+.PHONY: help setup demo test test-long test-lab test-pages unit lint sim mutants golden soak bench alone engines fuzz pictures gallery wheel clean
 
 help: ## list these commands
 	@echo "make demo   is the place to start: a bank that survives the death of its leader. All commands:"
@@ -61,8 +61,12 @@ demo: $(READY) ## three nodes, a client, and the leader killed in the middle: wa
 
 # Tests of clusters mostly wait, so there is one worker more than processors. pytest stands last, so that its closing
 # lines end the output: what was skipped and why (-ra), then the counts.
-test: lint ## lint, types, unit, integration and simulation tests (14 minutes)
-	@$(BIN)/pytest -n $$(($$(nproc) + 1)) --dist loadfile --no-loadscope-reorder --durations 10 --ignore tests/playbooks
+PYTEST := $(BIN)/pytest -n $$(($$(nproc) + 1)) --dist loadfile --no-loadscope-reorder --durations 10 --ignore tests/playbooks
+test: lint ## lint, types, unit, integration and simulation tests (10 minutes)
+	@$(PYTEST) -m 'not long'
+
+test-long: $(READY) ## the long tests: all mutants, more seeds, soaks of real processes (4 minutes)
+	@$(PYTEST) -m long
 
 test-lab: $(VENV)/.lab ## check the playbooks, and run them on virtual machines if root and packages are there (20 minutes)
 	@$(BIN)/pytest --durations 10 tests/playbooks

@@ -139,8 +139,14 @@ def pythons(tmp_path_factory: pytest.TempPathFactory) -> Pythons:
     return Pythons(*made)
 
 
+def case(page: Path) -> object:
+    """A page that has long searches typed is one itself."""
+    is_long = any(re.search(r"paxoscluster soak|paxossim (swarm|mutants)", block.text) for block in RUN[page])
+    return pytest.param(page, id=str(page.relative_to(ROOT)), marks=[pytest.mark.long] * is_long)
+
+
 @pytest.mark.integration
-@pytest.mark.parametrize("page", [pytest.param(page, id=str(page.relative_to(ROOT))) for page in PAGES if RUN[page]])
+@pytest.mark.parametrize("page", [case(page) for page in PAGES if RUN[page]])
 def test_what_a_page_says_works_as_typed(page: Path, pythons: Pythons, tmp_path: Path) -> None:
     folder = tmp_path / "here"
     programs = folder / ".venv" / "bin"

@@ -37,9 +37,9 @@ def test_the_demo_for_programs(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.parametrize("seed", [51])
-def test_a_short_soak_finds_nothing(tmp_path: Path, seed: int) -> None:
-    words = ("--rounds", 8, "--seed", seed, "--overlap", 0, "--dir", tmp_path / "soak", "--output", "json")
+@pytest.mark.long
+def test_a_short_soak_finds_nothing(tmp_path: Path) -> None:
+    words = ("--rounds", 8, "--seed", 51, "--overlap", 0, "--dir", tmp_path / "soak", "--output", "json")
     report = json.loads(succeed("paxoscluster", "soak", *words))
     (scene,) = report["scenarios"]
     assert report["verdict"] == "ok"
@@ -51,6 +51,7 @@ def test_a_short_soak_finds_nothing(tmp_path: Path, seed: int) -> None:
     assert counts["checked"] == counts["answered"] + counts["refused"] + counts["unknown"]
 
 
+@pytest.mark.long
 def test_a_backup_is_compared_before_the_locks_in_it_end() -> None:
     words = ("--rounds", 1, "--seed", 1, "--kind", "freeze follower", "--application", "kv", "--output", "json")
     told = succeed("paxoscluster", "soak", *words, "--overlap", 1)
@@ -87,6 +88,7 @@ SABOTAGE = [
 ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("patch", "faults"), SABOTAGE)
 def test_a_soak_finds_what_is_wrong_and_keeps_the_evidence(
     tmp_path: Path, patch: str, faults: tuple[object, ...]

@@ -17,6 +17,7 @@ def seed_of(one: Mutant) -> int:
     return int(simulated.recorded("mutants.txt").get(one.name, "0").split()[-1])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("one", MUTANTS.values(), ids=lambda one: one.name)
 def test_caught(one: Mutant) -> None:
     """By the seed that was recorded. If another one is it now, the hunt tells; it is long for some of them."""
@@ -28,6 +29,7 @@ CATCHES = {(one.world, one.stress, seed_of(one)): one for one in MUTANTS.values(
 """One mutant for each run that catches some. (`make golden` does the same for scenarios.)"""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("one", CATCHES.values(), ids=lambda one: one.name)
 def test_the_same_run_is_clean_without_the_mutant(one: Mutant) -> None:
     """What catches a mutant must be the mutant, not the kind of run."""

@@ -51,11 +51,15 @@ def test_a_swarm_of_seeds_is_clean() -> None:
     assert summary.leader_changes > 20
 
 
+@pytest.mark.parametrize(
+    "part", [pytest.param(slice(2), id="first"), pytest.param(slice(2, None), id="more", marks=pytest.mark.long)]
+)
 @pytest.mark.parametrize("world", simulated.WORLDS, ids=simulated.name_of)
-def test_a_small_swarm_of_each_world_is_clean(world: World) -> None:
+def test_a_small_swarm_of_each_world_is_clean(world: World, part: slice) -> None:
     """All engines, all applications, all sizes, step by step as recorded; `make sim ENGINE=… NODES=…` runs more."""
-    line = simulated.line_of_world(world)
-    assert line == simulated.recorded("worlds.txt")[simulated.name_of(world)], "if it is wanted: make golden"
+    recorded = simulated.recorded("worlds.txt")[simulated.name_of(world)].partition(": ")[2].split()
+    digests = [simulated.digest_of(world, seed) for seed in simulated.SEEDS[part]]
+    assert digests == recorded[part], "if it is wanted: make golden"
 
 
 def test_an_owner_learns_its_own_decision_after_its_voters_have_forgotten_it() -> None:

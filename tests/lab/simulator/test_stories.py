@@ -37,6 +37,7 @@ def test_the_demo(tmp_path: Path) -> None:
     assert scene.leader_changes == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("application", APPLICATIONS)
 @pytest.mark.parametrize("engine", ENGINES)
 def test_the_soak(tmp_path: Path, engine: str, application: str) -> None:
