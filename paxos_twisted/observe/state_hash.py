@@ -16,6 +16,9 @@ REST = 9
 """After t seconds of work it rests for t * REST seconds: whoever asks all the time costs a tenth of a core at most.
 While commands are applied it rests after each piece, else after the whole digest."""
 
+PIECE_S = 0.02
+"""A piece counts for so long at most. If it took longer, the process was held up."""
+
 
 class StateHash(NamedTuple):
     """The state after `slot`. Replicas with equal slots have equal digests."""
@@ -74,12 +77,13 @@ class StateHasher:
         begun = self._clock.seconds()
         piece = picture.next_piece()  # a few milliseconds at most
         now = self._clock.seconds()
-        self._worked_s += now - begun
+        worked_s = min(now - begun, PIECE_S)
+        self._worked_s += worked_s
         if piece is not None:
             if now - self._started >= WAIT_S:
                 self._answer()
             is_busy = self._state.applied != applied
-            self._clock.callLater(REST * (now - begun) if is_busy else 0, self._step, self._state.applied)
+            self._clock.callLater(REST * worked_s if is_busy else 0, self._step, self._state.applied)
             return
         self._newest = StateHash(picture.slot, picture.digest(), self._covered)
         self._picture = None
