@@ -202,6 +202,8 @@ def _wanted(action: str, nodes: tuple[int, ...], config: Config, newest: NodeSta
         if set(gone) & now or set(new) - now:
             fail(f"node {min(strange)} is no member. Nothing was changed")
         click.echo(f"node {min(strange)} is no member", err=True)  # any more, if the command is repeated
+    elif gone and (both := set(new) & now - set(gone)):
+        fail(f"node {min(both)} is a member already, so it cannot replace another one. Nothing was changed")
     wanted = (now - set(gone)) | set(new)
     if unknown := wanted - now - set(config.members):
         fail(f"node {min(unknown)} is not in {config.path}: write there where it is. Nothing was changed")

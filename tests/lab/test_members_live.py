@@ -79,6 +79,8 @@ def test_a_new_node_learns_first_and_a_removed_one_sends_clients_on(tmp_path: Pa
         cluster.wait_ready()
         after = since_ms()
         assert before["1"] == after["1"] < after["3"] > before["3"]
+        with pytest.raises(ClusterError, match="node 3 is a member already"):
+            upkeep.paxosctl(cluster.config.path, "members", "replace", 2, 3)
         told = json.loads(upkeep.paxosctl(cluster.config.path, "--output", "json", "members", "remove", 1, 2))
         assert ([member["node"] for member in told["members"]], told["learners"]) == ([3], {})
         only_old = ["--nodes", cluster.config.node(ONE).address, "--cluster", "local"]
