@@ -139,8 +139,8 @@ def fetch(
 
 @contextlib.contextmanager
 def _written(path: Path) -> Iterator[gzip.GzipFile]:
-    """A new file, compressed, and durable at the end."""
-    with path.open("wb") as file:
+    """A new file, compressed, and durable at the end. Only its owner may read it."""
+    with open(path, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
         with gzip.GzipFile(fileobj=file, mode="wb", compresslevel=1) as out:
             yield out
         file.flush()

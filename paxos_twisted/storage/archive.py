@@ -196,7 +196,7 @@ class LogFile:
     def _append(self, page: Page) -> None:
         self._nothing = None  # first: if a signal ends the program below, `close` must not write an older page
         data = compress(_encode(page), 1)
-        with self.path.open("ab") as file:
+        with open(self.path, "ab", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
             file.write(len(data).to_bytes(4, "big") + data)
             file.flush()
             os.fsync(file.fileno())

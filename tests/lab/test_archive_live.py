@@ -50,6 +50,7 @@ def test_an_archive_goes_on_whatever_is_restarted(tmp_path: Path, engine: str) -
             cluster.until(lambda: any(folder.glob("*.backup")), 30, "there is no backup")
             deposit(100)
             archived(100)
+            assert {file.stat().st_mode & 0o077 for file in (*folder.glob("*.backup"), *folder.glob("*.log"))} == {0}
             *_, last = passages(max(folder.glob("*.log")))
             for node in cluster.config.members:
                 cluster.restart(node)
