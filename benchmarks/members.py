@@ -1,17 +1,18 @@
 """How long does a client wait when the members change, and how long at a planned hand-over?
 
-    python -m benchmarks.members [--engine multipaxos] [--accounts 0] [--turns 10] [--slow-disk] [--load]
+    python -m benchmarks.members [--engine multipaxos] [--sizes 3,5,7,3] [--accounts 0] [--turns 10] [--slow-disk] …
 
-One client deposits without a pause, over encrypted connections. First paxosctl upgrades the format. Then, in each turn,
-it lets five members become three, one, three and five again, and moves the leader in between. The table shows the
-longest time between two answers: in the step itself, and while the whole command ran. The latter includes snapshots.
-With `status`, which changes nothing, it is the noise of the machine. With --slow-disk the writes that lie one behind
-the other count most, and the noise least.
+One client deposits without a pause, over encrypted connections. In each turn, each engine gets a new cluster. paxosctl
+upgrades its format, gives it one number of members after the other, and moves the leader in between. The tables show
+the longest time between two answers: in the step itself, and from the start of the command until half a second after
+its end. The latter includes snapshots, and the handshakes of new members. A command that changes nothing shows
+the noise of the machine. With --slow-disk the writes that lie one behind the other count most, and the noise least.
 """
 
 import shutil
 import time
 from collections import defaultdict
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from itertools import pairwise
@@ -34,16 +35,16 @@ from paxos_twisted.lab.local import upkeep
 from paxos_twisted.lab.local.client_runs import ClientRun
 from paxos_twisted.lab.local.cluster import READY_S, LocalCluster
 from paxos_twisted.lab.local.harmed import SLOW, SLOW_MS
+from paxos_twisted.limits import NODES_MAX
 from paxos_twisted.observe.cluster_events import collect
 from paxos_twisted.observe.node_api import NodeStatus
 from paxos_twisted.storage.directory import begin, create, first_state
 from paxos_twisted.types import NodeId, Slot
 
-FIRST, SECOND = (NodeId(1), NodeId(2)), (NodeId(3), NodeId(4))
-"""These go and come."""
-
 SETTLE_S = 1.5
 """Before each command the client has so long to make its spare connections."""
+
+AFTER_S = 0.5
 
 STEP_EVENTS = "sealed", "leader", "view"
 STEP_S = 0.25
@@ -76,88 +77,104 @@ def longest(cluster: LocalCluster, answers: list[float]) -> tuple[float, float]:
     return max((wait for is_in_step, wait in waits if is_in_step), default=0), max(wait for _, wait in waits)
 
 
-def measure(cluster: LocalCluster, turns: int) -> dict[str, list[tuple[float, float]]]:
-    """The `longest` waits, by what was done."""
-    waits: dict[str, list[tuple[float, float]]] = defaultdict(list)
+def measure(cluster: LocalCluster, sizes: list[int]) -> dict[str, tuple[float, float]]:
+    """The `longest` waits, by what was done. The nodes with the lowest ids go and come."""
+    waits, nodes = {}, cluster.config.members
 
-    def renew(nodes: tuple[NodeId, ...]) -> None:
+    def renew(new: Sequence[NodeId]) -> None:
         def have_learned() -> bool:
-            seen = [status for node, status in cluster.statuses().items() if node in nodes]
+            seen = [status for node, status in cluster.statuses().items() if node in new]
             return all(isinstance(one, NodeStatus) and one.learner and one.learner.is_caught_up for one in seen)
 
-        cluster.stop(*nodes)
-        for node in nodes:
+        for node in new:
             upkeep.empty(cluster, node)
-        cluster.start(*nodes)
+        cluster.start(*new)
         cluster.until(have_learned, READY_S, "the new nodes do not catch up")
 
     with connect(cluster.config_path, "bank") as bank, ThreadPoolExecutor(1) as operator:
 
-        def step(name: str, *words: object) -> None:
-            settled = time.monotonic() + SETTLE_S
-            while time.monotonic() < settled:
+        def deposit_for(seconds: float) -> Iterator[float]:
+            end = time.monotonic() + seconds
+            while time.monotonic() < end:
                 bank.deposit(1, 1)
-            answers, command = [time.monotonic()], operator.submit(upkeep.paxosctl, cluster.config_path, *words)
+                yield time.monotonic()
+
+        def step(*words: object) -> tuple[float, float]:
+            answers = list(deposit_for(SETTLE_S))[-1:]
+            command = operator.submit(upkeep.paxosctl, cluster.config_path, *words)
             while not command.done():
-                bank.deposit(1, 1)
-                answers.append(time.monotonic())
+                answers += deposit_for(0.01)
             command.result()
-            waits[name].append(longest(cluster, answers))
+            return longest(cluster, [*answers, *deposit_for(AFTER_S)])
 
-        def hand_over(size: int) -> None:
-            if cluster.config.shared.engine != "epaxos":
-                step(f"hand-over among {size}", "leader", "--move")
+        def change(old: int, new: int) -> tuple[float, float]:
+            others = nodes[-max(old, new) : -min(old, new)]
+            if new > old:
+                renew(others)
+            wait = step("members", "add" if new > old else "remove", *others)
+            if new < old:
+                cluster.stop(*others)
+            return wait
 
-        step("upgrade", "members", "upgrade")
-        for _ in range(turns):
-            step("status", "status")
-            hand_over(5)
-            step("from 5 members to 3", "members", "remove", *FIRST)
-            hand_over(3)
-            step("from 3 members to 1", "members", "remove", *SECOND)
-            renew(SECOND)
-            step("from 1 member to 3", "members", "add", *SECOND)
-            renew(FIRST)
-            step("from 3 members to 5", "members", "add", *FIRST)
+        if sizes[0] < len(nodes):
+            change(len(nodes), sizes[0])
+        waits["nothing"] = step("members", "show")
+        waits["upgrade"] = step("members", "upgrade")
+        for old, new in pairwise(sizes):
+            if old > 1 and ENGINES[cluster.config.shared.engine].is_ordered:
+                waits[f"hand-over among {old}"] = step("leader", "--move")
+            waits[f"from {old} to {new}"] = change(old, new)
     return waits
 
 
-def spread(waits: tuple[float, ...]) -> str:
+def spread(waits: list[float]) -> str:
     """A cell of the table."""
+    if not any(waits):
+        return "–"
     low, middle, high = quantiles(waits, method="inclusive") if len(waits) > 1 else waits * 3
-    return f"{middle:.0f} ({low:.0f}–{high:.0f}), {max(waits):.0f}" if high else "–"
+    return f"{middle:.0f} ({low:.0f}–{high:.0f}), {max(waits):.0f}"
+
+
+def odd_numbers(text: str) -> list[int]:
+    """The value of --sizes."""
+    sizes = [int(word) for word in text.split(",")]
+    if any(size not in range(1, NODES_MAX + 1, 2) for size in sizes) or any(a == b for a, b in pairwise(sizes)):
+        raise ValueError(f"write odd numbers up to {NODES_MAX}, each different from the one before")
+    return sizes
 
 
 @click.command()
-@click.option("--engine", type=click.Choice(sorted(ENGINES)), default="multipaxos", show_default=True)
+@click.option("--engine", "engines", type=click.Choice(list(ENGINES)), multiple=True, help="Default: all of them.")
+@click.option("--sizes", default="3,5,7,3", show_default=True, type=odd_numbers, metavar="N,N…", help="Of the cluster.")
 @click.option("--accounts", default=0, show_default=True, type=click.IntRange(0), help="The size of the state.")
 @click.option("--turns", default=10, show_default=True, type=COUNT, help="Measurements of each kind.")
 @click.option("--slow-disk", is_flag=True, help=f"Each write takes {SLOW_MS} ms longer.")
 @click.option("--load", is_flag=True, help="Other clients write as fast as they can.")
-def main(engine: str, accounts: int, turns: int, slow_disk: bool, load: bool) -> None:
+def main(engines: Sequence[str], sizes: list[int], accounts: int, turns: int, slow_disk: bool, load: bool) -> None:
     """Measure how long a client waits for a change of members, and for a hand-over."""
-    table = Table(
-        "during",
-        "the step itself",
-        "the whole command",
-        title=f"The longest wait, {engine}, {accounts:,} accounts",
-        caption="ms: median (middle half), most",
-    )
-    with (
-        scratch() as place,
-        LocalCluster.create(place / "cluster", f=2, engine=engine) as cluster,
-        ExitStack() as others,
-    ):
-        fill(cluster, accounts)
-        if slow_disk:
-            cluster.harms.update(dict.fromkeys(cluster.config.members, SLOW))
-        cluster.start()
-        cluster.wait_ready()
-        if load:
-            others.enter_context(ClientRun("bankclient", LOAD, cluster.config_path, place / "load"))
-        for name, waits in measure(cluster, turns).items():
-            table.add_row(name, *map(spread, zip(*waits, strict=True)))
-    Console().print(table)
+    engines = engines or list(ENGINES)
+    waits: dict[str, dict[str, list[tuple[float, float]]]] = defaultdict(lambda: defaultdict(list))
+    for engine in [*engines] * turns:
+        with (
+            scratch() as place,
+            LocalCluster.create(place / "cluster", f=max(sizes) // 2, engine=engine) as cluster,
+            ExitStack() as others,
+        ):
+            fill(cluster, accounts)
+            if slow_disk:
+                cluster.harms.update(dict.fromkeys(cluster.config.members, SLOW))
+            cluster.start()
+            cluster.wait_ready()
+            if load:
+                others.enter_context(ClientRun("bankclient", LOAD, cluster.config_path, place / "load"))
+            for name, wait in measure(cluster, sizes).items():
+                waits[name][engine].append(wait)
+    for part, title in enumerate(("in the step itself", "in the whole command")):
+        caption = f"ms: median (middle half), most; {accounts:,} accounts"
+        table = Table("during", *engines, title=f"The longest wait {title}", caption=caption)
+        for name, of in waits.items():
+            table.add_row(name, *(spread([wait[part] for wait in of[engine]]) for engine in engines))
+        Console().print(table)
 
 
 if __name__ == "__main__":
