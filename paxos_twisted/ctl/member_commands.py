@@ -1,11 +1,12 @@
 """paxosctl members: who belongs to the cluster, and how that changes."""
 
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from typing import Any, NoReturn
 
 import click
+import msgspec
 from rich.console import Console
 from rich.table import Table
 
@@ -263,8 +264,23 @@ def _set(
     apis = {NodeId(member.node): settings.api(config, member) for member in wanted}
     _wait_for_learners({node: apis[node] for node in up if node not in staying}, deadline)
     _check_addresses([member for member in wanted if member.node in up], newest.members)
-    _take_snapshots({node: apis[node] for node in up}, deadline)
-    _change(config, settings, newest, wanted, len(up), deadline, newest.format)
+    for step in _steps(wanted, staying, up):
+        there = {node: apis[node] for node in up if node in [member.node for member in step]}
+        _take_snapshots(there, deadline)
+        _change(config, settings, newest, step, len(there), deadline, newest.format)
+        newest = msgspec.structs.replace(newest, epoch=newest.epoch + 1, members=step)
+        if step != wanted:
+            click.echo(f"the members are now {', '.join(map(str, there))}. The others follow", err=True)
+
+
+def _steps(wanted: list[MemberStatus], staying: Collection[int], up: Collection[int]) -> Iterator[list[MemberStatus]]:
+    """The members after each change, the wanted ones last. Those that stay are a majority each time, so clients wait
+    for no new node: 3, 5, 7. Only a single member cannot be one."""
+    nodes = [*staying, *(node for node in up if node not in staying)]
+    size = len(staying)
+    while (size := max(2 * size - 1, 3)) < len(wanted) and size <= len(nodes):
+        yield [member for member in wanted if member.node in nodes[:size]]
+    yield wanted
 
 
 def _is_there(member: MemberStatus, statuses: Statuses) -> bool:

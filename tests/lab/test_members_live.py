@@ -156,6 +156,23 @@ def test_three_become_five_then_seven_then_three(tmp_path: Path) -> None:
         assert succeed("bankclient", "--config", path, "balance", 17) == "account 17: balance 300\n"
 
 
+def test_a_cluster_grows_in_steps_in_which_its_members_stay_a_majority(tmp_path: Path) -> None:
+    with LocalCluster.create(tmp_path, 2) as cluster:
+        path, new = cluster.config.path, [NodeId(node) for node in (2, 3, 4, 5)]
+        cluster.start()
+        cluster.wait_ready()
+        succeed("bankclient", "--config", path, "deposit", 17, 100)
+        upkeep.leave(cluster, new)
+        for node in new:
+            upkeep.empty(cluster, node)
+        cluster.start(*new)
+        cluster.until(lambda: all(isinstance(one, NodeStatus) for one in cluster.statuses().values()), 60, "no answer")
+        told = json.loads(upkeep.paxosctl(path, "--output", "json", "members", "set", "--wait=100s"))
+        assert (len(told["members"]), told["epoch"]) == (5, 3), "to 1, to 3, to 5"
+        cluster.kill(ONE)
+        assert succeed("bankclient", "--config", path, "balance", 17) == "account 17: balance 100\n"
+
+
 def test_a_node_moves_to_another_address(tmp_path: Path) -> None:
     with LocalCluster.create(tmp_path) as cluster:
         node, moved, text = cluster.config.node(THREE), tmp_path / "moved.yml", cluster.config.path.read_text()
