@@ -11,6 +11,7 @@ handshake of TLS: whoever has dialled greets again, and sends nothing more until
 
 import random
 from collections.abc import Callable, Collection, Iterator, Mapping
+from itertools import combinations
 from typing import Any, Final, get_args
 
 import msgspec
@@ -18,7 +19,7 @@ from twisted.logger import Logger
 
 from paxos_twisted.address import Address
 from paxos_twisted.core.engine import LinkState
-from paxos_twisted.limits import LIMITS, PEER_SILENCE_S
+from paxos_twisted.limits import LIMITS, PEER_SILENCE_S, REDIAL_MAX_S
 from paxos_twisted.net.connections import Connections
 from paxos_twisted.net.faults import FaultLayer
 from paxos_twisted.net.framing import FrameConnection, notice_silence
@@ -27,15 +28,21 @@ from paxos_twisted.net.held import HeldMessages
 from paxos_twisted.net.link import PeerLink, Phase
 from paxos_twisted.net.reactor import DelayedCall
 from paxos_twisted.net.transport import Sockets
-from paxos_twisted.types import NO_NODE, NodeId
+from paxos_twisted.types import NodeId
 from paxos_twisted.wire.handshake import PeerHello, PeerWelcome, Rejected
 
 KEPT_S: Final = 1.0
 """So long a stream of the epoch before may take to greet again. Its peer has missed the seal, and is told so when it
 dials anew."""
 
-LATER_S: Final = 0.1
-"""By then an epoch has a leader, as a rule."""
+LATER_S: Final = 0.05
+"""By then an epoch serves clients, as a rule."""
+
+PACE_S: Final = 0.04
+"""From then on one more pair of members connects in this time: handshakes take processor time …"""
+
+PACED_S: Final = 0.5
+"""… but all of them within this time, before anybody is suspected."""
 
 _log = Logger()
 
@@ -110,22 +117,28 @@ class PeerLinks:
         for link in self.links.values():
             link.start()
 
-    def take_over(self, before: "PeerLinks", *, is_member: bool = True, leader: NodeId = NO_NODE) -> None:
-        """Start with the streams that the links of the epoch before have kept. Whoever is not needed for a majority is
-        dialled a little later: clients wait now, and handshakes take time. Who is not the first `leader` needs only
-        that one."""
-        for peer in sorted(self.links.keys() & before.links.keys()):
-            self.links[peer].take_over(before.links[peer])
-        missing = [link for link in self.links.values() if link.phase is Phase.STOPPED]
-        may_wait = not is_member or len(missing) <= len(self.links) // 2
-        for link in missing:
-            is_needed = not may_wait and leader in (NO_NODE, self.local.node, link.peer)
-            link.start(0.0 if is_needed else LATER_S)
+    def take_over(self, before: "PeerLinks", first: Collection[NodeId], *, is_member: bool = True) -> None:
+        """Start with the streams that the links of the epoch before have kept. Clients wait now, so only the `first`
+        members dial each other at once. All other pairs take turns, those with a first member before the rest."""
+        node, clock = self.local.node, self.connections.clock
+        pairs = [set(pair) for pair in combinations(sorted({node, *self.links}), 2) if not set(pair) <= set(first)]
+        pairs.sort(key=lambda pair: pair.isdisjoint(first))
+        for peer, link in self.links.items():
+            if peer in before.links:
+                link.take_over(before.links[peer])
+            if link.phase is not Phase.STOPPED:
+                continue
+            if not is_member:
+                link.start(REDIAL_MAX_S)
+            elif {node, peer} in pairs:
+                link.start(LATER_S + min(PACE_S, PACED_S / len(pairs)) * (pairs.index({node, peer}) + 1))
+            else:
+                link.start()
         before._next = self
         for stream in list(before.streams.values()):
             before.pass_on(stream)
         before.stop(keep_from=self.links)
-        self._before = before, self.connections.clock.callLater(KEPT_S, self._end_before)
+        self._before = before, clock.callLater(KEPT_S, self._end_before)
 
     def stop(self, *, keep_to: Collection[NodeId] = (), keep_from: Collection[NodeId] = ()) -> None:
         """Stop dialling and sending; what has been written still goes out. Streams from peers end too. Those to and

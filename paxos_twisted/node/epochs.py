@@ -11,7 +11,7 @@ ask again.
 
 import sqlite3
 import time
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Collection, Coroutine, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
@@ -74,6 +74,8 @@ class Epoch(NamedTuple):
     """See `paxos_twisted.core.standing.Standing`."""
     leader: NodeId = NO_NODE
     """Whom the seal names, if this node has applied it."""
+    first: Collection[NodeId] = ()
+    """See `first_majority`; empty: the others have begun without this node."""
 
 
 class Found(NamedTuple):
@@ -97,13 +99,14 @@ class Epochs(Service):
         self.ended: tuple[Ended, ...] = ()
         """What archives may still want from before the members changed."""
         self.leader = NO_NODE
-        """That of the epoch that has begun here last, see `Epoch`."""
+        self.first: Collection[NodeId] = ()
+        """Those of the epoch that has begun here last, see `Epoch`."""
         self._node = node
         self._since = Since(node.config.node(node.node).data_dir)
         self.learner = Learner(node.node, node.config.shared, self._apis_at)
         self._is_told = False  # of a newer epoch, by a peer that may have no majority without this node
         self._is_saving = False  # pieces of the learner's snapshot are on their way to the disk
-        self._pauses: dict[Deferred[None], DelayedCall] = {}  # of learners that wait here, and when they end
+        self._pauses: dict[Deferred[None], tuple[NodeId, DelayedCall]] = {}  # who waits here, and until when
         self._next: DelayedCall | None = None  # None while it looks
 
     def startService(self) -> None:
@@ -117,32 +120,31 @@ class Epochs(Service):
         self.learner.is_stopped = True
         if self._next is not None and self._next.active():
             self._next.cancel()
-        self._end_pauses_now()
+        self._end_pauses([learner for learner, _ in self._pauses.values()], 0)
 
-    def pause(self) -> "Deferred[None]":
+    def pause(self, learner: NodeId) -> "Deferred[None]":
         """A learner makes its pause here, not at home: so it hears at once when the members have changed."""
         pause: Deferred[None] = Deferred()
         delay_s = LOOK_S if self._node.inputs.is_stopped else SOON_S
-        self._pauses[pause] = self._node.reactor.callLater(delay_s, self._end, pause)
+        self._pauses[pause] = learner, self._node.reactor.callLater(delay_s, self._end, pause)
         return pause
 
-    def _end_pauses_now(self) -> None:
-        for pause, timer in list(self._pauses.items()):
+    def _end_pauses(self, now: Collection[NodeId], others_s: float) -> None:
+        """Those of some learners `now`, and the others after so many seconds."""
+        for pause, (learner, timer) in list(self._pauses.items()):
             timer.cancel()
-            self._end(pause)
-
-    def _end_pauses_in(self, delay_s: float) -> None:
-        for pause, timer in list(self._pauses.items()):
-            timer.cancel()
-            self._pauses[pause] = self._node.reactor.callLater(delay_s, self._end, pause)
+            if learner in now:
+                self._end(pause)
+            else:
+                self._pauses[pause] = learner, self._node.reactor.callLater(others_s, self._end, pause)
 
     def _end(self, pause: "Deferred[None]") -> None:
         del self._pauses[pause]
         pause.callback(None)
 
-    def on_entered(self, before: Standing, now: Standing) -> None:
-        """Tell the learners; a little later if a majority needs none of them, for their handshakes take time."""
-        self._end_pauses_in(0 if _needs_learners(before, now.seats) else LATER_S)
+    def on_entered(self) -> None:
+        """Tell the learners; a little later those that the first majority does not need."""
+        self._end_pauses(self.first, LATER_S)
 
     def learner_status(self) -> LearnerStatus | None:
         """For /status."""
@@ -178,18 +180,19 @@ class Epochs(Service):
             self._node.fail(f"the next epoch {problem}", None)
             return
         assert self._node.parts is not None
-        if _needs_learners(self._node.parts.driver.participation.standing, seal.members):
-            self._end_pauses_now()  # so they write their bridges while this node does
-        parts = self._pause()
+        standing = self._node.parts.driver.participation.standing
+        first = first_majority(standing.founders, seal.members)
+        self._end_pauses(first, LOOK_S)  # so they write their bridges while this node does
+        parts, epoch = self._pause(), Epoch(seal.epoch + 1, seal.members, standing.rescue, seal.leader, first)
         # Clients still get the answers of this turn, and peers its messages.
-        self._node.reactor.callLater(0, lambda: self._run(self._pass(parts, seal)))
+        self._node.reactor.callLater(0, lambda: self._run(self._pass(parts, seal, epoch)))
 
     def _pause(self) -> Parts:
         parts = self._node.parts
         assert parts is not None
         hold_clients(parts, self._node.inputs)
         self._node.inputs.is_stopped = parts.clients.is_draining = True
-        self._end_pauses_in(LOOK_S)  # until the next epoch begins here they would be refused
+        self._end_pauses((), LOOK_S)  # until the next epoch begins here they would be refused
         return parts
 
     def _run(self, steps: Coroutine[Any, Any, None]) -> None:
@@ -197,13 +200,14 @@ class Epochs(Service):
             lambda failure: self._node.fail("the next epoch cannot begin here", failure)
         )
 
-    async def _pass(self, parts: Parts, seal: Seal) -> None:
+    async def _pass(self, parts: Parts, seal: Seal, epoch: Epoch) -> None:
         driver, state = parts.driver, parts.driver.state
         last, formats = state.applied, (state.application.format, seal.format)
         state.pass_seal(seal)
         self.ended = driver.tail.end(last, state.applied)
-        rescue = driver.participation.standing.rescue
-        standing = self._leave(parts, Epoch(seal.epoch + 1, seal.members, rescue, seal.leader))
+        standing = self._leave(parts, epoch)
+        if standing.forgotten:  # nobody waits for this node, and it may share its processor with those that stay
+            await deferLater(cast(IReactorTime, self._node.reactor), LATER_S)
         if (written := cross(driver, standing, formats)) is not None:
             await self._node.go_on(written)
         else:
@@ -227,17 +231,17 @@ class Epochs(Service):
         names = ", ".join(map(str, members))
         log.info("epoch {epoch} begins, with the members {members}", epoch=epoch.number, members=names)
         self._node.events.happenings.note("sealed")
-        is_led = epoch.leader != NO_NODE and not participation.standing.founders  # other learners would only delay it
-        staying = members if node in members and not is_led else []
+        self.leader, self.first = epoch.leader, epoch.first or members
+        staying = members if node in members and participation.standing.founders else []  # learners would only delay it
         parts.links.stop(keep_to=staying, keep_from=staying)
         parts.hasher.stop()
         parts.clients.tell_members(epoch.seats)
         parts.clients.give_up(f"the members have changed at node {node}; repeat the request, with the same seq")
         parts.driver.reads.give_up()
         self._is_told = self._is_saving = False
-        self.leader = epoch.leader
         old = msgspec.structs.replace(participation.standing, rescue=epoch.rescue)
         new = standing_in(epoch.number, epoch.seats, node, participation.identity, old, participation.place)
+        parts.clients.has_left = lambda: bool(new.forgotten)
         return participation.go_on(new)
 
     async def _start_anew(self, parts: Parts, standing: Standing, state: Callable[[], FirstState]) -> None:
@@ -350,10 +354,12 @@ class Epochs(Service):
             if not standing.founders and (found is None or found.state is None):
                 learner.begin(seen, identity)
             return found
+        before = [(seat.node, seat.identity) for seat in learner.seats]
         if (ended := learner.follow(identity, waits=waits)) is None:
             return None
         seal, learned = ended
-        return Found(Epoch(seal.epoch + 1, seal.members, learner.rescue, seal.leader), learned=learned)
+        first = first_majority(before, seal.members)
+        return Found(Epoch(seal.epoch + 1, seal.members, learner.rescue, seal.leader, first), learned=learned)
 
     def _found(self, found: Found | None, parts: Parts) -> None:
         if found is None or parts is not self._node.parts or self._node.inputs.is_stopped or not self.running:
@@ -375,14 +381,19 @@ def hold_clients(parts: Parts, inputs: Inputs) -> None:
 
     def is_over() -> bool:
         new = inputs.driver
-        return new is not old and (new.takes_commands or new.leader != NO_NODE or not new.participation.takes_part)
+        if new is old:
+            return parts.clients.has_left()
+        return new.takes_commands or new.leader != NO_NODE or not new.participation.takes_part
 
     parts.clients.arrivals.hold(is_over)
 
 
-def _needs_learners(before: Standing, seats: Sequence[Seat]) -> bool:
-    """Whether those that stay are no majority of the next members."""
-    return sum((seat.node, seat.identity) in before.founders for seat in seats) <= len(seats) // 2
+def first_majority(before: Collection[tuple[NodeId, str]], seats: Sequence[Seat]) -> list[NodeId]:
+    """Who begins an epoch at once: the members that stay, and as few learners as a majority needs. `before`: ids and
+    data directories of the members until now."""
+    staying = [seat.node for seat in seats if (seat.node, seat.identity) in before]
+    new = sorted(seat.node for seat in seats if seat.node not in staying)
+    return staying + new[: max(len(seats) // 2 + 1 - len(staying), 0)]
 
 
 def _newest(

@@ -94,6 +94,8 @@ class Learner:
         """Of this state, in this epoch."""
         self.rescue = ""
         """Which rescue the cluster has come from."""
+        self.seats: tuple[Seat, ...] = ()
+        """The members of the epoch that it follows."""
         self._node = node
         self._shared = shared
         self._apis_at = apis_at
@@ -120,7 +122,7 @@ class Learner:
             self.forget(f"node {source.node} has other settings: give both the same cluster file")
             return  # the members would refuse it, and might have no majority without it
         self._sources = sorted(self._apis_at(source.seats).values(), key=lambda api: api.node != source.node)
-        self.rescue, self._failures = source.rescue, 0
+        self.rescue, self.seats, self._failures = source.rescue, source.seats, 0
         try:
             with self._sources[0].long_order("backup", {"stale": True, "learner": self._node}) as answer:
                 backup = Backup(answer)
@@ -170,7 +172,7 @@ class Learner:
                     return None
                 state.pass_seal(seal)
                 state.begin(seal.epoch + 1)
-                members = [seat.node for seat in seal.members]
+                self.seats, members = seal.members, [seat.node for seat in seal.members]
                 self._sources = sorted(self._apis_at(seal.members).values(), key=lambda api: api.node not in members)
                 learned, self.draft = Learned(state, self.draft), None
                 if identity not in [seat.identity for seat in seal.members]:

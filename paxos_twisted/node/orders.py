@@ -170,7 +170,7 @@ class Orders:
             raise ValueError("this order takes log and slot")
         learner, waits, parts = _learner_of(order), order.pop("wait", False) is True, self._parts()
         if waits and self._epochs is not None and parts is not None and log_name == parts.driver.tail.log:
-            return self._epochs.pause().addCallback(lambda _: self._passage(order, log_name, slot, learner))
+            return self._epochs.pause(learner).addCallback(lambda _: self._passage(order, log_name, slot, learner))
         return self._passage(order, log_name, slot, learner)
 
     def _passage(self, order: dict[str, Any], log_name: str, slot: int, learner: NodeId) -> Reply:

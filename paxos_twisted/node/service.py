@@ -319,13 +319,13 @@ class NodeService(MultiService):
             self._listener.clients = parts.clients
             self._attend(parts)
             hold_clients(before._replace(clients=parts.clients), self.inputs)
-        self.epochs.on_entered(before.driver.participation.standing, recovered.standing)
+        self.epochs.on_entered()
         if recovered.snapshot is not None and parts.clients.feeds is not None:
             parts.clients.feeds.on_installed()
         if self.store.is_full:
             self.inputs.on_disk(DiskState.FULL)
         if _has_its_id(parts.driver):
-            parts.links.take_over(before.links, is_member=not recovered.standing.forgotten, leader=self.epochs.leader)
+            parts.links.take_over(before.links, self.epochs.first, is_member=not recovered.standing.forgotten)
         else:
             before.links.stop()
         old, now_ms = before.driver.participation.standing, int(time.monotonic() * 1000)

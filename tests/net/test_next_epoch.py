@@ -19,9 +19,11 @@ from net_support import (
 
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, BankOp
 from paxos_twisted.core.command import Command
+from paxos_twisted.core.settings import Settings
 from paxos_twisted.formats import NEWEST
+from paxos_twisted.limits import NODES_MAX, REDIAL_MAX_S
 from paxos_twisted.net.arrivals import HOLD_S
-from paxos_twisted.net.peers import KEPT_S, LATER_S
+from paxos_twisted.net.peers import KEPT_S, LATER_S, PACE_S, PACED_S
 from paxos_twisted.types import NO_NODE, ClientId, NodeId
 from paxos_twisted.wire.handshake import PeerWelcome
 
@@ -43,10 +45,10 @@ def leave(shell: Shell) -> None:
     shell.sockets.attempts.clear()
 
 
-def arrive(shell: Shell, port: int = 7100, *, is_member: bool = True, **changes: Any) -> None:
+def arrive(shell: Shell, port: int = 7100, *, first: Any = (1, 2), is_member: bool = True, **changes: Any) -> None:
     before = shell.links
     shell.links = shell.listener.peers = shell.links_of(local_node(**{"epoch": 1, **changes}), port)
-    shell.links.take_over(before, is_member=is_member)
+    shell.links.take_over(before, first, is_member=is_member)
     shell.end_turn()
 
 
@@ -128,26 +130,47 @@ def test_a_stream_that_was_not_welcomed_is_not_kept() -> None:
 def test_a_peer_that_has_moved_is_dialled_anew() -> None:
     shell, to, _ = started()
     leave(shell)
-    arrive(shell, port=7200)
+    arrive(shell, port=7200, first=(1, 2, 3))
     assert to.is_half_closed
     assert dialled(shell) == [TWO, THREE]
 
 
 @pytest.mark.parametrize(
-    ("size", "is_member", "at_once"),
+    ("first", "at_once"),
     [
-        pytest.param(3, True, [], id="those who stay are a majority"),
-        pytest.param(5, True, [3, 4, 5], id="they are none"),
-        pytest.param(5, False, [], id="this node has left"),
+        pytest.param((1, 2), [], id="those who stay are the first majority"),
+        pytest.param((1, 2, 4), [4], id="it needs a learner"),
+        pytest.param((3, 4, 5), [], id="it does not need this node"),
     ],
 )
-def test_only_those_who_are_needed_are_dialled_at_once(size: int, is_member: bool, at_once: list[int]) -> None:
+def test_only_those_who_are_needed_are_dialled_at_once(first: tuple[int, ...], at_once: list[int]) -> None:
     shell, _, _ = started()
     leave(shell)
-    arrive(shell, is_member=is_member, members=tuple(map(NodeId, range(1, size + 1))))
-    assert dialled(shell) == at_once
+    arrive(shell, first=first, members=tuple(map(NodeId, range(1, 6))))
     shell.clock.advance(LATER_S)
-    assert sorted(dialled(shell)) == list(range(3, size + 1))
+    assert dialled(shell) == at_once
+    shell.clock.advance(PACE_S)
+    assert len(dialled(shell)) == len(at_once) + 1, "the others one by one"
+
+
+@pytest.mark.parametrize("first", [(1, 2, 3, 4, 5), (2, 3, 4, 5, 6)])
+def test_all_members_are_dialled_before_one_is_suspected(first: tuple[int, ...]) -> None:
+    shell, _, _ = started()
+    leave(shell)
+    arrive(shell, first=first, members=tuple(map(NodeId, range(1, NODES_MAX + 1))))
+    shell.clock.advance(LATER_S + PACED_S)
+    assert sorted(dialled(shell)) == list(range(3, NODES_MAX + 1))
+    assert Settings().delay_ms / 1000 > 2 * LATER_S + PACED_S
+
+
+def test_a_node_that_has_left_lets_the_members_connect_first() -> None:
+    shell, _, _ = started()
+    leave(shell)
+    arrive(shell, is_member=False)
+    shell.clock.advance(LATER_S + PACED_S)
+    assert not dialled(shell)
+    shell.clock.advance(REDIAL_MAX_S)
+    assert THREE in dialled(shell)
 
 
 @pytest.mark.parametrize("is_in_time", [True, False])

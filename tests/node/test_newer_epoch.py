@@ -106,3 +106,15 @@ def test_a_frozen_node_delays_the_search_for_a_source_only_a_little(monkeypatch:
     node = MagicMock(node=1, config=parse(make_config(3, cluster="demo"), "cluster.yml"))
     epochs.Epochs(node)._search(Standing(), "disk 1", ("", NO_SLOT))
     assert {api.timeout_s for api in asked.call_args.args[0].values()} == {TIMEOUT_S}
+
+
+@pytest.mark.parametrize(
+    ("before", "first"),
+    [
+        pytest.param({1: "disk 1", 2: "disk 2", 3: "disk 3"}, [1, 2, 3], id="all who stay"),
+        pytest.param({1: "lost", 2: "disk 2", 3: "disk 3"}, [2, 3], id="not a new disk under an old id"),
+        pytest.param({3: "disk 3"}, [3, 1], id="one learner beside a single member"),
+    ],
+)
+def test_an_epoch_begins_with_as_few_learners_as_it_can(before: dict[int, str], first: list[int]) -> None:
+    assert epochs.first_majority(list(before.items()), ahead(1, 20).seats) == first  # type: ignore[arg-type]
