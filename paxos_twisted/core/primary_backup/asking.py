@@ -26,6 +26,7 @@ class Asking:
         self.succession = Succession(replica.node, replica.quorum_size, rng)
         self.returns = Returns(replica.settings.delay_ms)
         self._electable_from_ms = 0
+        self._refused: Canvass | None = None  # the last one that got a no because a primary served
 
     @property
     def is_under_way(self) -> bool:
@@ -56,6 +57,9 @@ class Asking:
         replica, now_ms = self.replica, self.replica.now_ms
         if not replica.has_started:
             return
+        if self._refused is not None and replica.leader == NO_NODE:  # the other node has only noticed it first
+            canvass, self._refused = self._refused, None
+            self.on_canvass(canvass)
         if self.succession.is_over(now_ms):
             self.succession.fail(now_ms, replica.failure_detector.delay_ms)
         primary = replica.serving.primary
@@ -110,9 +114,9 @@ class Asking:
         """Somebody else asks."""
         replica = self.replica
         granted = canvass.epoch >= replica.view.epoch
-        if canvass.takes_over:
-            is_served = replica.leadership.is_at_work(replica.now_ms, replica.failure_detector.delay_ms)
-            granted = granted and (not is_served or replica.leader == canvass.sender)
+        is_served = replica.leadership.is_at_work(replica.now_ms, replica.failure_detector.delay_ms)
+        if granted and canvass.takes_over and is_served and replica.leader != canvass.sender:
+            granted, self._refused = False, canvass
         self.outbox.send((canvass.sender,), Support(replica.node, canvass.campaign, granted))
 
     def on_support(self, support: Support) -> None:

@@ -305,6 +305,20 @@ def test_resigning_hands_over_to_the_head_of_the_queue() -> None:
     assert cluster[2].view.members == (2, 3, 1), "it was there and comes last"
 
 
+def test_a_hand_over_needs_no_time_out_if_the_heir_hears_of_it_first() -> None:
+    """The others still follow the old primary when they are asked. They answer again when it has resigned."""
+    cluster = world(5)
+    cluster[1].resign("asked")
+    cluster.collect(NodeId(1))
+    late = [item for item in cluster.under_way if item[1] != 2]
+    cluster.under_way = [item for item in cluster.under_way if item[1] == 2]
+    cluster.settle()
+    assert cluster.primary is None
+    cluster.under_way = late
+    cluster.settle()
+    assert cluster.primary is cluster[2]
+
+
 def test_a_node_that_stops_is_not_in_the_next_view() -> None:
     cluster = world()
     cluster[1].resign("stopping")
