@@ -50,6 +50,7 @@
           - --quiet
           - --no-index
           - --no-cache-dir
+          - --no-compile
           - --find-links={{ cluster_home }}/wheels
           - --require-hashes
           - --requirement={{ cluster_home }}/wheels/requirements.lock
@@ -57,6 +58,14 @@
       environment:
         PYTHONPATH: "{{ cluster_home }}/wheels/{{ cluster_release.pip }}"
         PIP_CONFIG_FILE: /dev/null
+
+    # Nodes may not write here. What is left out is more than half of all lines, and no program of ours imports it.
+    - name: Compile what the programs use
+      ansible.builtin.command:
+        argv: ["{{ cluster_home }}/bin/python", -m, compileall, -q, -x, "{{ cluster_unused }}", "{{ cluster_home }}/lib"]
+      vars:
+        cluster_unused: site-packages/(.*/tests?|pygments/lexers|twisted/(conch|mail|names|spread|words))/
+      changed_when: true
 
     - name: Let twistd find its plugins once, while its folder can be written
       ansible.builtin.command:
