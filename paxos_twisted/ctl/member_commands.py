@@ -36,7 +36,6 @@ from paxos_twisted.observe.node_api import (
 )
 from paxos_twisted.types import NO_SLOT, NodeId
 
-POLL_S = 0.05
 ASK_AGAIN_S = 2.0
 LOOK_S = 0.2
 
@@ -418,7 +417,7 @@ def _change(
             fail(f"the members have changed, but {'; '.join(waiting)}", EXIT_UNKNOWN)
         if now >= deadline:
             fail("; ".join(refusals), EXIT_UNKNOWN)
-        time.sleep(max(POLL_S, time.monotonic() - looked_s))  # they have other things to do
+        time.sleep(max(LOOK_S, time.monotonic() - looked_s))  # they have other things to do
 
 
 def _ask(apis: list[NodeApi], order: Any) -> list[str]:

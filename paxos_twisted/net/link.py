@@ -2,8 +2,7 @@
 
     phase      event                          next       besides
     STOPPED    start                          DIALLING   or WAITING, if it may wait
-    STOPPED    take over                      GREETING   say PeerHello: the stream is that of the epoch before
-    DIALLING   connected                      GREETING   say PeerHello
+    DIALLING   connected                      GREETING   say PeerHello; at once on a stream of the epoch before
     DIALLING   no connection                  WAITING    tell REFUSED if refused after a loss
     GREETING   PeerWelcome                    UP         tell UP
     GREETING   Rejected, nonsense, timeout    WAITING    log it, once per change
@@ -151,14 +150,12 @@ class PeerLink:
             self._dial()
 
     def take_over(self, before: "PeerLink") -> None:
-        """Greet again on the stream that the link of the epoch before has kept, if it has one."""
+        """Use the stream that the link of the epoch before has kept, if it has one: `start` greets on it again."""
         assert self.phase is Phase.STOPPED
         kept = before._connection
         if kept is not None and kept.is_open and before.address == self.address:
             before._connection = before._connector = None
             self._connection, kept.role, kept.bytes_out = kept, _Outgoing(self), 0
-            self.phase = Phase.GREETING
-            self.on_made()
 
     def hurry(self) -> None:
         """Dial now instead of later: the peer has just dialled us, so it is there."""
@@ -270,6 +267,9 @@ class PeerLink:
     def _dial(self) -> None:
         self._timer = None
         self.phase = Phase.DIALLING
+        if self._connection is not None:
+            self.on_made()
+            return
         self._attempts += 1
         dial: ClientFactory[Protocol] = _Dial(self)
         if self._local.identity is not None:

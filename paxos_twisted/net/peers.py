@@ -25,10 +25,10 @@ from paxos_twisted.net.faults import FaultLayer
 from paxos_twisted.net.framing import FrameConnection, notice_silence
 from paxos_twisted.net.greeting import GreetingError, LocalNode, read_hello
 from paxos_twisted.net.held import HeldMessages
-from paxos_twisted.net.link import PeerLink, Phase
+from paxos_twisted.net.link import PeerLink
 from paxos_twisted.net.reactor import DelayedCall
 from paxos_twisted.net.transport import Sockets
-from paxos_twisted.types import NodeId
+from paxos_twisted.types import NO_NODE, NodeId
 from paxos_twisted.wire.handshake import PeerHello, PeerWelcome, Rejected
 
 KEPT_S: Final = 1.0
@@ -117,21 +117,21 @@ class PeerLinks:
         for link in self.links.values():
             link.start()
 
-    def take_over(self, before: "PeerLinks", first: Collection[NodeId], *, is_member: bool = True) -> None:
+    def take_over(
+        self, before: "PeerLinks", first: Collection[NodeId], leader: NodeId = NO_NODE, *, is_member: bool = True
+    ) -> None:
         """Start with the streams that the links of the epoch before have kept. Clients wait now, so only the `first`
-        members dial each other at once. All other pairs take turns, those with a first member before the rest."""
+        members greet at once: their `leader`, or else each other. All other pairs take turns."""
         node, clock = self.local.node, self.connections.clock
-        pairs = [set(pair) for pair in combinations(sorted({node, *self.links}), 2) if not set(pair) <= set(first)]
-        pairs.sort(key=lambda pair: pair.isdisjoint(first))
+        pairs = sorted(map(set, combinations(sorted({node, *self.links}), 2)), key=lambda pair: leader not in pair)
+        later = [pair for pair in pairs if not (pair <= set(first) and leader in (NO_NODE, *pair))]
         for peer, link in self.links.items():
             if peer in before.links:
                 link.take_over(before.links[peer])
-            if link.phase is not Phase.STOPPED:
-                continue
             if not is_member:
                 link.start(REDIAL_MAX_S)
-            elif {node, peer} in pairs:
-                link.start(LATER_S + min(PACE_S, PACED_S / len(pairs)) * (pairs.index({node, peer}) + 1))
+            elif {node, peer} in later:
+                link.start(LATER_S + min(PACE_S, PACED_S / len(later)) * (later.index({node, peer}) + 1))
             else:
                 link.start()
         before._next = self

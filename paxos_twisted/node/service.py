@@ -325,7 +325,8 @@ class NodeService(MultiService):
         if self.store.is_full:
             self.inputs.on_disk(DiskState.FULL)
         if _has_its_id(parts.driver):
-            parts.links.take_over(before.links, self.epochs.first, is_member=not recovered.standing.forgotten)
+            is_member = not recovered.standing.forgotten
+            parts.links.take_over(before.links, self.epochs.first, self.epochs.leader, is_member=is_member)
         else:
             before.links.stop()
         old, now_ms = before.driver.participation.standing, int(time.monotonic() * 1000)

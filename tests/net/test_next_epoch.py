@@ -45,10 +45,18 @@ def leave(shell: Shell) -> None:
     shell.sockets.attempts.clear()
 
 
-def arrive(shell: Shell, port: int = 7100, *, first: Any = (1, 2), is_member: bool = True, **changes: Any) -> None:
+def arrive(
+    shell: Shell,
+    port: int = 7100,
+    *,
+    first: Any = (1, 2),
+    leader: int = NO_NODE,
+    is_member: bool = True,
+    **changes: Any,
+) -> None:
     before = shell.links
     shell.links = shell.listener.peers = shell.links_of(local_node(**{"epoch": 1, **changes}), port)
-    shell.links.take_over(before, first, is_member=is_member)
+    shell.links.take_over(before, first, NodeId(leader), is_member=is_member)
     shell.end_turn()
 
 
@@ -140,7 +148,6 @@ def test_a_peer_that_has_moved_is_dialled_anew() -> None:
     [
         pytest.param((1, 2), [], id="those who stay are the first majority"),
         pytest.param((1, 2, 4), [4], id="it needs a learner"),
-        pytest.param((3, 4, 5), [], id="it does not need this node"),
     ],
 )
 def test_only_those_who_are_needed_are_dialled_at_once(first: tuple[int, ...], at_once: list[int]) -> None:
@@ -161,6 +168,24 @@ def test_all_members_are_dialled_before_one_is_suspected(first: tuple[int, ...])
     shell.clock.advance(LATER_S + PACED_S)
     assert sorted(dialled(shell)) == list(range(3, NODES_MAX + 1))
     assert Settings().delay_ms / 1000 > 2 * LATER_S + PACED_S
+
+
+@pytest.mark.parametrize("event", ["its turn comes", "the peer greets first", "the stream is lost"])
+def test_followers_greet_each_other_when_the_leader_is_served(event: str) -> None:
+    shell, to, of = started()
+    leave(shell)
+    to.written.clear()
+    arrive(shell, first=(1, 2, 3), leader=3)
+    assert (dialled(shell), bool(to.written)) == ([THREE], False)
+    if event == "its turn comes":
+        shell.clock.advance(LATER_S + PACE_S)
+    elif event == "the peer greets first":
+        of.say(AGAIN)
+    else:
+        to.lose()
+        shell.clock.advance(0)
+    shell.end_turn()
+    assert (TWO in dialled(shell), bool(to.written)) == (event == "the stream is lost", event != "the stream is lost")
 
 
 def test_a_node_that_has_left_lets_the_members_connect_first() -> None:
