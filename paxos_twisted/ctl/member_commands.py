@@ -134,7 +134,9 @@ def _show(settings: Settings, config: Config, statuses: Statuses) -> NoReturn:
             table.add_row(str(node), address, "vote", since, "", "", str(status))
             continue
         part, applied, word = "vote", status.applied, status.not_ready or status.role
-        if status.learner is not None:
+        if not any(one.identity for one in newest.members):  # the cluster has not begun: the node says why
+            part = "new"
+        elif status.learner is not None:
             part, applied, word = "learner", status.learner.applied, f"{_progress(status.learner)}; is no member yet"
         elif member is None or status.epoch != newest.epoch or status.identity != member.identity:
             part, word = "none", "is no member with its present data directory"
