@@ -1,17 +1,17 @@
 """paxosctl members: who belongs to the cluster, and how that changes."""
 
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from contextlib import suppress
 from typing import Any, NoReturn
 
 import click
-import msgspec
 from rich.console import Console
 from rich.table import Table
 
 from paxos_twisted.address import connect, parse_address
 from paxos_twisted.config.config import Config
+from paxos_twisted.core.primary_backup.settings import NO_PARTITIONS
 from paxos_twisted.core.standing import has_taken_over
 from paxos_twisted.ctl.command_line import (
     EXIT_CODES,
@@ -182,7 +182,7 @@ def _upgrade(settings: Settings, config: Config, statuses: Statuses, deadline: f
     seen = [status for status in statuses.values() if isinstance(status, NodeStatus)]
     if known > newest.format:
         _take_snapshots({NodeId(member.node): settings.api(config, member) for member in newest.members}, deadline)
-        _change(config, settings, newest, newest.members, len(newest.members), deadline, known)
+        _change(config, settings, newest, newest.members, newest.members, len(newest.members), deadline, known)
     elif not known:
         fail("not all members answer, so nobody can tell which version they run. Nothing was changed", EXIT_UNKNOWN)
     elif max(status.newest_format for status in seen) > known:
@@ -262,26 +262,35 @@ def _set(
             f"of the new members only {', '.join(map(str, staying)) or 'none'} run and have the data: if one of them "
             "fails, the cluster stops. Change fewer members at once. Nothing was changed"
         )
+    if getattr(config.shared.settings, "mode", "") == NO_PARTITIONS and min(nodes) not in up:
+        fail(
+            f"in mode {NO_PARTITIONS} the member with the lowest id begins, and node {min(nodes)} does not answer: "
+            "start it, or remove it, too. Nothing was changed"
+        )
     apis = {NodeId(member.node): settings.api(config, member) for member in wanted}
     _wait_for_learners({node: apis[node] for node in up if node not in staying}, deadline)
     _check_addresses([member for member in wanted if member.node in up], newest.members)
-    for step in _steps(wanted, staying, up):
-        there = {node: apis[node] for node in up if node in [member.node for member in step]}
+    step = _next_step(wanted, staying, up)
+    there = {node: apis[node] for node in up if node in [member.node for member in step]}
+    if step != wanted:
+        names = ", ".join(map(str, there))
+        click.echo(f"first the members become {names}: so those with the data stay a majority", err=True)
+    try:
         _take_snapshots(there, deadline)
-        _change(config, settings, newest, step, len(there), deadline, newest.format)
-        newest = msgspec.structs.replace(newest, epoch=newest.epoch + 1, members=step)
+        _change(config, settings, newest, step, wanted, len(there), deadline, newest.format)
         if step != wanted:
-            click.echo(f"the members are now {', '.join(map(str, there))}. The others follow", err=True)
+            _set(settings, config, _look(settings, config, named, deadline), deadline, named, nodes)
+    except SystemExit:
+        if step != wanted:
+            click.echo(f"The step to {names} may be done, but not the whole change. To go on, type it again", err=True)
+        raise
 
 
-def _steps(wanted: list[MemberStatus], staying: Collection[int], up: Collection[int]) -> Iterator[list[MemberStatus]]:
-    """The members after each change, the wanted ones last. Those that stay are a majority each time, so clients wait
-    for no new node: 3, 5, 7. Only a single member cannot be one."""
-    nodes = [*staying, *(node for node in up if node not in staying)]
-    size = len(staying)
-    while (size := max(2 * size - 1, 3)) < len(wanted) and size <= len(nodes):
-        yield [member for member in wanted if member.node in nodes[:size]]
-    yield wanted
+def _next_step(wanted: list[MemberStatus], staying: Collection[int], up: Collection[int]) -> list[MemberStatus]:
+    """The wanted members, or as many of them that those who stay are a majority: 3, 5, 7. So clients wait for no new
+    node. Only a single member cannot be a majority of more."""
+    nodes, size = [*staying, *(node for node in up if node not in staying)], max(2 * len(staying) - 1, 3)
+    return [member for member in wanted if member.node in nodes[:size]] if size < len(wanted) else wanted
 
 
 def _is_there(member: MemberStatus, statuses: Statuses) -> bool:
@@ -385,11 +394,13 @@ def _change(
     settings: Settings,
     newest: NodeStatus,
     wanted: list[MemberStatus],
+    goal: list[MemberStatus],
     up: int,
     deadline: float,
     format_no: int,
 ) -> None:
-    """Ask for the change, again when a leader has died with it, until the new members that were up are up to date."""
+    """Ask for the change, again when a leader has died with it, until the new members that were up are up to date.
+    Somebody else may go further meanwhile, towards the same `goal`."""
     before = [settings.api(config, member) for member in newest.members]  # one that has to go may lead
     after = {NodeId(member.node): settings.api(config, member) for member in wanted}
     order = {"epoch": newest.epoch, "members": wanted, "format": format_no}
@@ -398,7 +409,7 @@ def _change(
         looked_s = time.monotonic()
         statuses = all_statuses(after)
         ahead = [one for one in statuses.values() if isinstance(one, NodeStatus) and one.epoch > newest.epoch]
-        if any((status.members, status.format) != (wanted, format_no) for status in ahead):
+        if not all({*wanted} <= {*one.members} <= {*goal} and one.format == format_no for one in ahead):
             fail("somebody else has changed the members meanwhile: look at them and ask again")
         is_decided = bool(ahead)
         if is_decided and sum(status.ready for status in ahead) >= up:

@@ -4,7 +4,9 @@ import os
 import signal
 import subprocess
 import time
+from collections.abc import Collection
 from pathlib import Path
+from typing import Any
 
 import click
 import pytest
@@ -14,6 +16,7 @@ from rich.console import Console
 from statuses import DEAD, Statuses, cluster, status
 
 from paxos_twisted.config.config import load
+from paxos_twisted.config.text import make_config
 from paxos_twisted.ctl import main, member_commands
 from paxos_twisted.ctl.program import Program
 from paxos_twisted.observe.node_api import DiskStatus, MemberStatus
@@ -141,6 +144,56 @@ def test_of_two_operators_the_one_who_loses_is_told(config: Path, monkeypatch: p
     monkeypatch.setattr(member_commands, "all_statuses", lambda apis: looks.pop())
     done = CliRunner().invoke(main.cli, ["members", "remove", "2", "3", "--config", str(config)])
     assert (done.exit_code, done.stderr.partition(":")[0]) == (1, "somebody else has changed the members meanwhile")
+
+
+def seated(config: Path, nodes: Collection[int]) -> list[MemberStatus]:
+    return [
+        MemberStatus(one.id, str(one.address), str(one.http), str(one.id))
+        for one in load(config).nodes
+        if one.id in nodes
+    ]
+
+
+@pytest.mark.parametrize(
+    ("then", "gone", "code", "text"),
+    [
+        pytest.param(5, {6}, 4, "node 6 is to become a member, but does not answer", id="a learner has died meanwhile"),
+        pytest.param(5, {7}, 4, "may be done, but not the whole change", id="then the operator hears of the first one"),
+        pytest.param(7, set(), 0, "nothing to do", id="another operator has done both steps"),
+    ],
+)
+def test_the_second_step_of_a_change_looks_at_the_nodes_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, then: int, gone: set[int], code: int, text: str
+) -> None:
+    (path := tmp_path / "cluster.yml").write_text(make_config(3, cluster="test"))
+    orders: list[list[int]] = []
+
+    def ask(_: object, order: dict[str, Any]) -> list[str]:
+        orders.append([member.node for member in order["members"]])
+        return []
+
+    def all_statuses(apis: Collection[int]) -> dict[int, Any]:
+        members = seated(path, range(1, then + 1 if orders else 4))
+        told = {node: status(node, epoch=len(members) // 2, identity=str(node), members=members) for node in apis}
+        return told | {node: DEAD for node in apis if orders and node in gone}
+
+    monkeypatch.setattr(member_commands, "all_statuses", all_statuses)
+    monkeypatch.setattr(member_commands, "_ask", ask)
+    for step in "_check_addresses", "_take_snapshots":
+        monkeypatch.setattr(member_commands, step, lambda *_: None)
+    done = CliRunner().invoke(main.cli, ["members", "set", "--wait", "10m", "--config", str(path)])
+    assert (orders, done.exit_code, text in done.stderr) == ([[1, 2, 3, 4, 5]], code, True), done.stderr
+
+
+def test_without_partitions_no_change_is_made_that_a_dead_node_would_have_to_begin(
+    config: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    text = make_config(2, cluster="test", engine="primary-backup")
+    config.write_text(text + "primary_backup: {mode: no-partitions}\n")
+    told = {node: status(node, identity=str(node), members=seated(config, range(1, 6))) for node in range(2, 6)}
+    monkeypatch.setattr(member_commands, "all_statuses", lambda apis: told | {1: DEAD})
+    done = CliRunner().invoke(main.cli, ["members", "remove", "5", "--config", str(config)])
+    assert (done.exit_code, "node 1 does not answer" in done.stderr) == (1, True), done.stderr
 
 
 @pytest.mark.parametrize(
