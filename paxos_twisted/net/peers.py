@@ -39,10 +39,7 @@ LATER_S: Final = 0.05
 """By then an epoch serves clients, as a rule."""
 
 PACE_S: Final = 0.04
-"""From then on one more pair of members connects in this time: handshakes take processor time …"""
-
-PACED_S: Final = 0.5
-"""… but all of them within this time, before anybody is suspected."""
+"""From then on one more pair of members connects in this time: handshakes take processor time."""
 
 _log = Logger()
 
@@ -118,10 +115,11 @@ class PeerLinks:
             link.start()
 
     def take_over(
-        self, before: "PeerLinks", first: Collection[NodeId], leader: NodeId = NO_NODE, *, is_member: bool = True
+        self, before: "PeerLinks", first: Collection[NodeId], leader: NodeId, delay_s: float, *, is_member: bool = True
     ) -> None:
         """Start with the streams that the links of the epoch before have kept. Clients wait now, so only the `first`
-        members greet at once: their `leader`, or else each other. All other pairs take turns."""
+        members greet at once: their `leader`, or else each other. All other pairs take turns, well within the failure
+        detector's `delay_s`."""
         node, clock = self.local.node, self.connections.clock
         pairs = sorted(map(set, combinations(sorted({node, *self.links}), 2)), key=lambda pair: leader not in pair)
         later = [pair for pair in pairs if not (pair <= set(first) and leader in (NO_NODE, *pair))]
@@ -131,7 +129,8 @@ class PeerLinks:
             if not is_member:
                 link.start(REDIAL_MAX_S)
             elif {node, peer} in later:
-                link.start(LATER_S + min(PACE_S, PACED_S / len(later)) * (later.index({node, peer}) + 1))
+                turn = later.index({node, peer}) + 1
+                link.start((LATER_S + PACE_S * turn) * min(0.6 * delay_s / (LATER_S + PACE_S * len(later)), 1))
             else:
                 link.start()
         before._next = self

@@ -325,8 +325,8 @@ class NodeService(MultiService):
         if self.store.is_full:
             self.inputs.on_disk(DiskState.FULL)
         if _has_its_id(parts.driver):
-            is_member = not recovered.standing.forgotten
-            parts.links.take_over(before.links, self.epochs.first, self.epochs.leader, is_member=is_member)
+            is_member, delay_s = not recovered.standing.forgotten, self.config.shared.settings.delay_ms / 1000
+            parts.links.take_over(before.links, self.epochs.first, self.epochs.leader, delay_s, is_member=is_member)
         else:
             before.links.stop()
         old, now_ms = before.driver.participation.standing, int(time.monotonic() * 1000)

@@ -19,11 +19,10 @@ from net_support import (
 
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, BankOp
 from paxos_twisted.core.command import Command
-from paxos_twisted.core.settings import Settings
 from paxos_twisted.formats import NEWEST
 from paxos_twisted.limits import NODES_MAX, REDIAL_MAX_S
 from paxos_twisted.net.arrivals import HOLD_S
-from paxos_twisted.net.peers import KEPT_S, LATER_S, PACE_S, PACED_S
+from paxos_twisted.net.peers import KEPT_S, LATER_S, PACE_S
 from paxos_twisted.types import NO_NODE, ClientId, NodeId
 from paxos_twisted.wire.handshake import PeerWelcome
 
@@ -51,12 +50,13 @@ def arrive(
     *,
     first: Any = (1, 2),
     leader: int = NO_NODE,
+    delay_s: float = 0.8,
     is_member: bool = True,
     **changes: Any,
 ) -> None:
     before = shell.links
     shell.links = shell.listener.peers = shell.links_of(local_node(**{"epoch": 1, **changes}), port)
-    shell.links.take_over(before, first, NodeId(leader), is_member=is_member)
+    shell.links.take_over(before, first, NodeId(leader), delay_s, is_member=is_member)
     shell.end_turn()
 
 
@@ -160,14 +160,14 @@ def test_only_those_who_are_needed_are_dialled_at_once(first: tuple[int, ...], a
     assert len(dialled(shell)) == len(at_once) + 1, "the others one by one"
 
 
+@pytest.mark.parametrize("delay_s", [0.8, 0.1])
 @pytest.mark.parametrize("first", [(1, 2, 3, 4, 5), (2, 3, 4, 5, 6)])
-def test_all_members_are_dialled_before_one_is_suspected(first: tuple[int, ...]) -> None:
+def test_all_members_are_dialled_before_one_is_suspected(first: tuple[int, ...], delay_s: float) -> None:
     shell, _, _ = started()
     leave(shell)
-    arrive(shell, first=first, members=tuple(map(NodeId, range(1, NODES_MAX + 1))))
-    shell.clock.advance(LATER_S + PACED_S)
+    arrive(shell, first=first, leader=5, delay_s=delay_s, members=tuple(map(NodeId, range(1, NODES_MAX + 1))))
+    shell.clock.advance(delay_s * 2 / 3)
     assert sorted(dialled(shell)) == list(range(3, NODES_MAX + 1))
-    assert Settings().delay_ms / 1000 > 2 * LATER_S + PACED_S
 
 
 @pytest.mark.parametrize("event", ["its turn comes", "the peer greets first", "the stream is lost"])
@@ -192,7 +192,7 @@ def test_a_node_that_has_left_lets_the_members_connect_first() -> None:
     shell, _, _ = started()
     leave(shell)
     arrive(shell, is_member=False)
-    shell.clock.advance(LATER_S + PACED_S)
+    shell.clock.advance(REDIAL_MAX_S / 2)
     assert not dialled(shell)
     shell.clock.advance(REDIAL_MAX_S)
     assert THREE in dialled(shell)
