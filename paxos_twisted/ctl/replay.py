@@ -19,6 +19,7 @@ from paxos_twisted.core.engine import DecidedRun
 from paxos_twisted.core.registry import ENGINES
 from paxos_twisted.core.replicated import ReplicatedState, SnapshotError, digest_of, pieces_of, replay
 from paxos_twisted.ctl.command_line import fail
+from paxos_twisted.formats import problem_of
 from paxos_twisted.storage.archive import BACKUP, Read, is_damaged, logs_in, passages
 from paxos_twisted.storage.backup import Backup, BackupError, Head
 from paxos_twisted.types import Slot
@@ -157,6 +158,8 @@ class Replay:
         state = self.state
         replay(state, run.slot, run.count, run.body, last)
         if state.seal is not None:  # as each node goes on when the members have changed
+            if problem := problem_of(state.seal.format):
+                fail(f"from slot {state.applied} on the archive {problem}")
             state.pass_seal(state.seal)
             state.begin(state.epoch + 1)
             self._head = replace(self._head, epoch=state.epoch, format=state.application.format)

@@ -11,12 +11,13 @@ from unittest.mock import Mock
 
 import msgspec
 import pytest
+from click.testing import CliRunner
 
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted.core.command import Command
+from paxos_twisted.core.command import Command, Seal
 from paxos_twisted.core.engine import DecidedRun
 from paxos_twisted.core.replicated import ReplicatedState
-from paxos_twisted.ctl import archive
+from paxos_twisted.ctl import archive, main
 from paxos_twisted.ctl.replay import Point, Replay, Stretch, check_archive, read_archive
 from paxos_twisted.formats import NEWEST
 from paxos_twisted.replica.tail import Tail
@@ -233,3 +234,17 @@ def test_a_wrong_clock_neither_deletes_backups_nor_hides_new_ones(
         assert paid(tmp_path) == day + 1
         assert len(logs_in(tmp_path)) >= kept
     assert len(logs_in(tmp_path)) == kept
+
+
+def test_nothing_is_applied_behind_an_upgrade_to_an_unknown_format(tmp_path: Path) -> None:
+    node = Node()
+    log = node.back_up(tmp_path)
+    node.decide(3)
+    node.write(log)
+    seal = DecidedRun(Slot(3), 1, msgspec.msgpack.encode(Seal(0, (), Slot(3), NEWEST + 1)))
+    log.add(DAY_MS + 4000, seal_passage(Passage(log.log, log.slot, 4000, [(4000, seal)], True)))
+    assert paid(tmp_path, Point(Slot(2))) == paid(tmp_path, Point(None, DAY_MS + 3500)) == 3
+    for words in (["export"], ["archive", "--verify"]):
+        done = CliRunner().invoke(main.cli, [*words, str(tmp_path)])
+        assert (done.exit_code, done.stdout) == (1, "")
+        assert f"from slot 3 on the archive has format {NEWEST + 1}, which version" in done.stderr
