@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, NoReturn
 import click
 from msgspec.structs import replace
 
-from paxos_twisted.apps.registry import APPLICATIONS
+from paxos_twisted.apps.registry import APPLICATIONS, App
 from paxos_twisted.core.engine import DecidedRun
 from paxos_twisted.core.registry import ENGINES
 from paxos_twisted.core.replicated import ReplicatedState, SnapshotError, digest_of, pieces_of, replay
@@ -117,6 +117,16 @@ def _is_before(first: Read, until: Point) -> bool:
     return first.date_ms <= until.date_ms if until.slot is None else first.passage.slot <= until.slot
 
 
+def _application(name: str) -> App:
+    """One of ours; or one's own, which the configuration of the running command brings."""
+    if name not in APPLICATIONS:
+        with contextlib.suppress(click.UsageError):  # there is none
+            click.get_current_context().obj.config()
+    if name not in APPLICATIONS:
+        fail(f"the application {name} is not known here: give --config FILE of a cluster that runs it")
+    return APPLICATIONS[name]
+
+
 class Replay:
     """A state to which archived commands are applied."""
 
@@ -124,7 +134,7 @@ class Replay:
         self.date_ms = backup.head.date_ms
         """Until then it is known that there was nothing more."""
         self._head = head = backup.head
-        application = APPLICATIONS[head.application].state_machine()
+        application = _application(head.application).state_machine()
         application.format = head.format
         self.state = ReplicatedState(
             application, head.session_expiry, is_ordered=ENGINES[head.engine].is_ordered, state_mib=head.state_mib

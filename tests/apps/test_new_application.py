@@ -3,6 +3,8 @@
 `tests/test_pages.py` types the page's commands, which run it in a real cluster with its client.
 """
 
+import gzip
+import os
 import re
 import shutil
 import subprocess
@@ -17,8 +19,13 @@ from paxos_twisted.apps.registry import APPLICATIONS, ENTRY_POINTS, App, find
 from paxos_twisted.check.command import check_recorded
 from paxos_twisted.check.history import History
 from paxos_twisted.check.verdict import Outcome
+from paxos_twisted.config.config import make_config
 from paxos_twisted.core.registry import ENGINES
+from paxos_twisted.core.replicated import ReplicatedState
+from paxos_twisted.formats import NEWEST
 from paxos_twisted.lab.simulator.swarm import SEARCH_EVERY, World, run_seed
+from paxos_twisted.storage.archive import LogFile, Passage, seal_passage
+from paxos_twisted.storage.backup import Head, stream
 
 PAGE = Path(__file__).parents[2] / "docs" / "new-application.md"
 
@@ -122,3 +129,20 @@ def test_a_new_folder_among_ours_is_all_that_it_takes(counter: App, tmp_path: Pa
         print(APPLICATIONS["tally"].state_machine().name, APPLICATIONS["tally"].program, sep=": ")
     """
     assert subprocess.check_output([sys.executable, "-c", program], text=True) == "tally: paxosclient tally\n"
+
+
+@pytest.mark.parametrize("words", ["export 2027-01-01T000000Z.backup", "archive --verify ."])
+def test_its_backups_are_read_with_its_configuration(counter: App, tmp_path: Path, words: str) -> None:
+    state, file = ReplicatedState(counter.state_machine(), 1000), tmp_path / "2027-01-01T000000Z.backup"
+    head = Head(NEWEST, "", "local", "multipaxos", counter.name, state.applied, 0, session_expiry=1000)
+    file.write_bytes(gzip.compress(b"".join(stream(head, state.photograph()))))
+    LogFile(file.with_suffix(".log"), "", head.slot).add(10**6, seal_passage(Passage("", head.slot, 0, [], True)))
+    (tmp_path / "own.yml").write_text(make_config(0, application=counter.name))
+
+    def run(config: str) -> "subprocess.CompletedProcess[str]":
+        command, env = [Path(sys.executable).with_name("paxosctl"), *words.split()], {"PAXOS_CONFIG": config}
+        return subprocess.run(command, cwd=tmp_path, env=os.environ | env, capture_output=True, text=True, check=False)
+
+    assert "the application counter is not known here: give --config" in run("").stderr
+    done = run("own.yml")
+    assert done.returncode == 0, done.stderr
