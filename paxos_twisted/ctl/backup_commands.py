@@ -1,6 +1,7 @@
 """paxosctl backup and restore: the state of a cluster in one file, and a new cluster that begins with it."""
 
 import contextlib
+import fcntl
 import gzip
 import os
 import sqlite3
@@ -37,6 +38,7 @@ from paxos_twisted.ctl.replay import (
     read_backup,
 )
 from paxos_twisted.observe.node_api import NodeApi, NodeError, NodeStatus, all_statuses
+from paxos_twisted.storage.archive import UNFINISHED
 from paxos_twisted.storage.backup import Backup, BackupError, Head, Source
 from paxos_twisted.storage.directory import FirstState, begin, create, sync_directory
 from paxos_twisted.storage.errors import StoreError
@@ -121,30 +123,46 @@ def fetch(
         BackupError: it was damaged on the way.
     """
     patient = api.with_timeout(max(api.timeout_s, PATIENCE_S))
-    unfinished = file.with_name(f"{file.name}.unfinished")
     try:
-        with _written(unfinished) as out, patient.long_order("backup", {"stale": is_stale}) as answer:
+        with _written(file) as out, patient.long_order("backup", {"stale": is_stale}) as answer:
             found = Backup(_Copied(answer, out))
             meanwhile(found.head)
             for _ in found:
                 meanwhile(found.head)
-        unfinished.rename(file)
-        sync_directory(file.absolute().parent)
     except OSError as error:
         disk_failed(error, file)
-    finally:
-        unfinished.unlink(missing_ok=True)
     return found
 
 
 @contextlib.contextmanager
 def _written(path: Path) -> Iterator[gzip.GzipFile]:
-    """A new file, compressed, and durable at the end. Only its owner may read it."""
-    with open(path, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
-        with gzip.GzipFile(fileobj=file, mode="wb", compresslevel=1) as out:
-            yield out
-        file.flush()
-        os.fsync(file.fileno())
+    """A new file, compressed. It gets its name when it is whole and durable. Only its owner may read it.
+
+    Until then its name is always the same, so what a killed program has left is used again. Only who has the lock of
+    the file with that name may change, rename or delete it.
+    """
+    unfinished = path.with_name(path.name + UNFINISHED)
+    with open(unfinished, "ab", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            is_ours = os.path.samestat(os.fstat(file.fileno()), unfinished.stat())
+        except (BlockingIOError, FileNotFoundError):
+            is_ours = False
+        if not is_ours:
+            fail(f"{path} is being written by another paxosctl: wait for it, or choose another name")
+        try:
+            if path.exists():
+                fail(f"{path} exists; it is left as it is")
+            file.truncate(0)
+            with gzip.GzipFile(fileobj=file, mode="wb", compresslevel=1) as out:
+                yield out
+            file.flush()
+            os.fsync(file.fileno())
+            unfinished.rename(path)
+        except BaseException:
+            unfinished.unlink(missing_ok=True)
+            raise
+    sync_directory(path.absolute().parent)
 
 
 class _Copied:

@@ -25,6 +25,8 @@ GONE: Final = 410
 
 BACKUP: Final = ".backup"
 LOG: Final = ".log"
+UNFINISHED: Final = ".unfinished"
+"""Behind the name of a backup while it is written."""
 
 PAGE_BYTES_MAX: Final = 64 * 1024 * 1024
 """No page is so long."""

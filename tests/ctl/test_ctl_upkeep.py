@@ -1,6 +1,7 @@
 """Changes of members, backups, archives and rescues, while nodes start, die, or are not what the file says."""
 
 from collections.abc import Mapping
+from io import BytesIO
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -10,10 +11,15 @@ from click.testing import CliRunner, Result
 from msgspec.structs import replace
 from statuses import DEAD, status
 
+from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.config.config import load, make_config
+from paxos_twisted.core.replicated import ReplicatedState
 from paxos_twisted.ctl import archive, backup_commands, main
 from paxos_twisted.ctl.command_line import Settings
+from paxos_twisted.ctl.replay import read_backup
+from paxos_twisted.formats import NEWEST
 from paxos_twisted.observe.node_api import DiskStatus, LearnerStatus, MemberStatus, NodeApi, NodeRefused, NodeStatus
+from paxos_twisted.storage.backup import Head, stream
 from paxos_twisted.types import NodeId
 
 CAUGHT_UP = LearnerStatus(9, is_caught_up=True)
@@ -183,3 +189,25 @@ def test_a_cluster_of_one_needs_no_rescue(nodes: Nodes) -> None:
     """As when the command is repeated."""
     nodes.config.write_text(make_config(0, cluster="test"))
     assert "node 1 is the only member" in nodes.type("rescue 1 --yes").stderr
+
+
+def giver() -> Mock:
+    """A node that gives the backup of an empty bank."""
+    state = ReplicatedState(APPLICATIONS["bank"].state_machine(), 1000)
+    whole = b"".join(stream(Head(NEWEST, "", "test", "multipaxos", "bank", state.applied, 0), state.photograph()))
+    return Mock(timeout_s=1, with_timeout=lambda _: Mock(long_order=lambda *_: BytesIO(whole)))
+
+
+def test_of_two_backups_with_one_name_the_second_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    def second(_: object = None) -> None:
+        with pytest.raises(SystemExit):
+            backup_commands.fetch(giver(), file)
+
+    file = tmp_path / "one.backup"
+    (tmp_path / "one.backup.unfinished").write_bytes(b"left by kill -9" * 1000)
+    digest = backup_commands.fetch(giver(), file, meanwhile=second).digest
+    assert "is being written" in capsys.readouterr().err
+    second()
+    assert "exists" in capsys.readouterr().err
+    assert read_backup(file).digest == digest
+    assert list(tmp_path.iterdir()) == [file]
