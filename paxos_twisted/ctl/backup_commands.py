@@ -70,6 +70,10 @@ def backup(settings: Settings, file: Path, node: int | None, stale: bool, verify
                 pass
         _say(settings, file, found, "is good")
         return
+    if file.suffix == LINES:
+        raise click.UsageError(
+            f"`restore` would take it for lines of JSON. Name it {file.stem}.backup: `export` makes lines of that."
+        )
     if file.exists():
         fail(f"{file} exists; it is left as it is")
     config = settings.config()
@@ -199,7 +203,7 @@ def restore(settings: Settings, file: Path, node: str, until: Point | None) -> N
     nodes = chosen(config, node)
     if until is not None and not file.is_dir():
         raise click.UsageError("A backup has one state only. --until is for the folder of an archive.")
-    if file.suffix == LINES:
+    if file.suffix == LINES and not file.is_dir():
         found = read_lines(file, config)
     else:
         found = read_archive(file, until) if file.is_dir() else read_backup(file)

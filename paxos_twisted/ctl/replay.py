@@ -6,6 +6,7 @@ An archive gives the newest backup before that, and then applies the commands be
 import contextlib
 import gzip
 import time
+import zlib
 from collections.abc import Iterator
 from datetime import datetime
 from pathlib import Path
@@ -69,10 +70,14 @@ def date(date_ms: int) -> str:
 
 @contextlib.contextmanager
 def opened(file: Path) -> Iterator[Backup]:
-    """A backup. If it cannot be read, the program ends."""
+    """A backup, to be read to its end. If it cannot be read, the program ends."""
     try:
         with gzip.open(file) as source:
             yield Backup(source)
+            with contextlib.suppress(EOFError, gzip.BadGzipFile, zlib.error):
+                if not source.read(1):  # only now gzip looks at its own checksum
+                    return
+            raise BackupError("its end is damaged")
     except BackupError as error:
         fail(f"{file}: {error}")
     except OSError as error:

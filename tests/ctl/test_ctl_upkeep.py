@@ -211,3 +211,14 @@ def test_of_two_backups_with_one_name_the_second_is_refused(tmp_path: Path, caps
     assert "exists" in capsys.readouterr().err
     assert read_backup(file).digest == digest
     assert list(tmp_path.iterdir()) == [file]
+
+
+def test_a_backup_is_not_named_like_lines(nodes: Nodes, tmp_path: Path) -> None:
+    assert "`restore` would take it for lines" in nodes.type(f"backup {tmp_path}/a.jsonl").stderr
+
+
+@pytest.mark.parametrize(("cut", "more"), [(8, b""), (1, b""), (8, bytes(8)), (0, b"more")])
+def test_a_backup_with_a_wrong_end_is_not_good(nodes: Nodes, tmp_path: Path, cut: int, more: bytes) -> None:
+    backup_commands.fetch(giver(), file := tmp_path / "one.backup")
+    file.write_bytes(file.read_bytes()[: -cut or None] + more)
+    assert "its end is damaged" in nodes.type(f"backup --verify {file}").stderr
