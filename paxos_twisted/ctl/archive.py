@@ -5,7 +5,6 @@ import signal
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,7 +15,18 @@ from paxos_twisted.ctl.backup_commands import fetch, least_busy, present_members
 from paxos_twisted.ctl.command_line import Settings, fail, print_json, with_settings
 from paxos_twisted.ctl.replay import Stretch, check_archive, date, disk_failed
 from paxos_twisted.observe.node_api import NodeApi, NodeError, NodeRefused
-from paxos_twisted.storage.archive import BACKUP, GONE, LOG, LogFile, PassageError, logs_in, newest_log
+from paxos_twisted.storage.archive import (
+    BACKUP,
+    GONE,
+    LOG,
+    NAME,
+    UNFINISHED,
+    LogFile,
+    PassageError,
+    logs_in,
+    names_in,
+    newest_log,
+)
 from paxos_twisted.storage.backup import BackupError, Head
 from paxos_twisted.storage.directory import Lock
 from paxos_twisted.storage.errors import StoreLocked
@@ -31,9 +41,6 @@ epoch."""
 
 BACKUP_S: Final = 86_400
 """A new backup is made each day, so that a restore has the commands of a day to repeat at most."""
-
-NAME: Final = "%Y-%m-%dT%H%M%SZ"
-"""Of a backup and its log."""
 
 
 @click.command()
@@ -87,9 +94,10 @@ class Archive:
 
     def run(self) -> None:
         """Until ctrl-C."""
-        for left in [*self._folder.glob(f"*{LOG}"), *self._folder.glob("*.unfinished")]:
-            if not left.with_suffix(BACKUP).exists():
-                left.unlink()  # by a backup that was broken off
+        for name in names_in(self._folder):
+            if (self._folder / f"{name}{BACKUP}{UNFINISHED}").exists():  # a backup was broken off
+                self._drop_log(self._folder / f"{name}{BACKUP}")
+                (self._folder / f"{name}{BACKUP}{UNFINISHED}").unlink()
         if self._log is None and (logs := logs_in(self._folder)):
             self._say(f"the end of {logs[-1].name} is damaged: a new backup follows", damaged=str(logs[-1]))
         try:
@@ -168,9 +176,9 @@ class Archive:
             head = fetch(api, file, meanwhile=meanwhile).head
         except (NodeError, BackupError) as error:
             self._complain(f"node {api.node}: {error}")
-            for log in new:
-                log.path.unlink(missing_ok=True)
             return
+        finally:
+            self._drop_log(file)
         (self._log,) = new
         self._backed_up = time.monotonic()
         if old is not None:
@@ -184,12 +192,17 @@ class Archive:
         self._say(f"{file.name}: the state after slot {head.slot}; commands follow", backup=str(file), slot=head.slot)
         self._forget(min(_now_ms(), head.date_ms))  # one wrong clock deletes nothing
 
+    @staticmethod
+    def _drop_log(backup: Path) -> None:
+        """Delete the log of a backup that was begun, unless the backup has become whole."""
+        if not backup.exists():
+            backup.with_suffix(LOG).unlink(missing_ok=True)
+
     def _next_name(self) -> str:
         """The date; but behind all names that are there, whatever the clock says: the last one is restored."""
         date_s = _now_ms() // 1000
-        for path in logs_in(self._folder):
-            with suppress(ValueError):  # somebody has renamed it
-                date_s = max(date_s, calendar.timegm(time.strptime(path.stem, NAME)) + 1)
+        for name in names_in(self._folder)[-1:]:
+            date_s = max(date_s, calendar.timegm(time.strptime(name, NAME)) + 1)
         return time.strftime(NAME, time.gmtime(date_s))
 
     def _forget(self, now_ms: int) -> None:
@@ -197,10 +210,11 @@ class Archive:
         if self._keep is None:
             return
         oldest = time.strftime(NAME, time.gmtime(now_ms / 1000 - self._keep * 86_400))
-        old = [path for path in logs_in(self._folder) if path.stem <= oldest]
-        for path in old[:-1]:
-            path.with_suffix(BACKUP).unlink()
-            path.unlink()
+        kept = max((path.stem for path in logs_in(self._folder) if path.stem <= oldest), default="")
+        for name in names_in(self._folder):
+            if name < kept:
+                for kind in (BACKUP, LOG):
+                    (self._folder / f"{name}{kind}").unlink(missing_ok=True)
 
     def _complain(self, trouble: str) -> None:
         """Say what is wrong, once."""

@@ -8,7 +8,9 @@ the clock where the archive is written, so it does not matter whether the clocks
 """
 
 import os
+import time
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 from zlib import compress, crc32, decompress, decompressobj
@@ -23,6 +25,8 @@ from paxos_twisted.types import Slot
 GONE: Final = 410
 """HTTP status: the node does not have these commands, or not any more."""
 
+NAME: Final = "%Y-%m-%dT%H%M%SZ"
+"""Of a backup and its log."""
 BACKUP: Final = ".backup"
 LOG: Final = ".log"
 UNFINISHED: Final = ".unfinished"
@@ -208,9 +212,21 @@ class LogFile:
         self._written_ms = page.date_ms
 
 
+def names_in(folder: Path) -> list[str]:
+    """The dates after which an archive has named files, the oldest first. Other files are other people's."""
+    names = set()
+    for path in folder.glob("*Z.*"):
+        name = path.name.partition(".")[0]
+        with suppress(ValueError):
+            time.strptime(name, NAME)
+            names.add(name)
+    return sorted(names)
+
+
 def logs_in(folder: Path) -> list[Path]:
     """The logs of an archive that have their backup, the oldest first."""
-    return sorted(path for path in folder.glob(f"*{LOG}") if path.with_suffix(BACKUP).exists())
+    logs = [folder / f"{name}{LOG}" for name in names_in(folder)]
+    return [path for path in logs if path.exists() and path.with_suffix(BACKUP).exists()]
 
 
 def newest_log(folder: Path) -> LogFile | None:

@@ -161,3 +161,15 @@ def test_a_release_that_the_nodes_refuse_does_not_replace_the_commands() -> None
     checked, used = ([words in play for play in plays].index(True) for words in ("role: paxosnode", "from: commands"))
     assert checked < used
     assert "current" not in (ANSIBLE / "roles/cluster/tasks/release.yml").read_text()
+
+
+def test_the_timer_deletes_only_its_own_backups(tmp_path: Path) -> None:
+    others = {"1.backup", "shop.backup", "shop.backup.unfinished"}
+    for name in (*others, "2001-01-01T000000Z.backup", "2001-01-02T000000Z.backup.unfinished"):
+        (tmp_path / name).touch()
+    script = (ANSIBLE / "roles/backup/files/paxos-backup").read_text().replace("/var/lib/", "/nowhere/")
+    paxosctl = 'paxosctl() { touch "$new"; }\n'
+    subprocess.run(["sh", "-c", paxosctl + script, "paxos-backup", tmp_path, "1"], check=True)
+    left = {path.name for path in tmp_path.iterdir()}
+    assert others < left
+    assert [name[:4] > "2001" for name in left - others] == [True]

@@ -28,6 +28,9 @@ from paxos_twisted.types import ClientId, Slot
 DAY_MS = 1_800_000_000_000
 """When the archive begins. One command is decided each second, and the node's own clock began just before."""
 
+LAST = "2001-01-01T000035Z"
+"""The newest backup and log of the fixture `folder`."""
+
 
 class Node:
     """A bank to which somebody pays 1 a slot, and which tells what it has applied."""
@@ -51,7 +54,7 @@ class Node:
         state = self.state
         log = self.tail.log
         head = Head(NEWEST, "0.2.0", "local", "multipaxos", "bank", state.applied, 0, 0, log, 1000, 1)
-        path = folder / f"{state.applied + 1:04}.log"
+        path = folder / f"2001-01-01T0000{state.applied + 1:02}Z.log"
         with gzip.open(path.with_suffix(".backup"), "wb") as file:
             file.writelines(stream(head, state.photograph()))
         made = LogFile(path, log, state.applied)
@@ -150,7 +153,7 @@ def _flip(data: bytes) -> bytes:
 @pytest.mark.parametrize("damage", [_cut, _flip])
 def test_damage_ends_a_log_and_nothing_is_written_behind_it(folder: Path, damage: Callable[[bytes], bytes]) -> None:
     assert newest_log(folder) is not None
-    path = folder / "0035.log"
+    path = folder / f"{LAST}.log"
     path.write_bytes(damage(path.read_bytes()))
     assert paid(folder) == 35
     assert newest_log(folder) is None
@@ -158,19 +161,19 @@ def test_damage_ends_a_log_and_nothing_is_written_behind_it(folder: Path, damage
 
 @pytest.mark.parametrize("where", [0, 3, 20, -9], ids=["a length", "the end of it", "a first page", "the last page"])
 def test_damage_is_told_and_fails_a_check(folder: Path, where: int, capsys: pytest.CaptureFixture[str]) -> None:
-    path = folder / "0035.log"
+    path = folder / f"{LAST}.log"
     data = bytearray(path.read_bytes())
     data[where] ^= 0x40
     path.write_bytes(data)
     assert paid(folder) < 40
-    assert "0035.log is damaged" in capsys.readouterr().err
+    assert f"{LAST}.log is damaged" in capsys.readouterr().err
     with pytest.raises(SystemExit):
         list(check_archive(folder))
 
 
 @pytest.mark.parametrize("torn", [_cut, lambda data: data + bytes(50), lambda data: data + b"\0\0"])
 def test_a_write_that_has_not_ended_is_no_damage(folder: Path, torn: Callable[[bytes], bytes]) -> None:
-    path = folder / "0035.log"
+    path = folder / f"{LAST}.log"
     path.write_bytes(torn(path.read_bytes()))
     assert len(list(check_archive(folder))) == 3
 
@@ -248,3 +251,16 @@ def test_nothing_is_applied_behind_an_upgrade_to_an_unknown_format(tmp_path: Pat
         done = CliRunner().invoke(main.cli, [*words, str(tmp_path)])
         assert (done.exit_code, done.stdout) == (1, "")
         assert f"from slot 3 on the archive has format {NEWEST + 1}, which version" in done.stderr
+
+
+def test_only_its_own_files_are_deleted(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    others = {"web.log", "film.unfinished", "a.backup.unfinished", "1.log", "1.backup", "shop.log", "shop.backup"}
+    for name in (*others, "2001-01-02T000000Z.log", "2001-01-02T000000Z.backup.unfinished"):
+        (folder / name).touch()
+    writer = archive.Archive(Mock(apis=lambda config: {}), Mock(), folder, keep=1)
+    monkeypatch.setattr("time.sleep", Mock(side_effect=KeyboardInterrupt))
+    with pytest.raises(KeyboardInterrupt):
+        writer.run()
+    writer._forget(DAY_MS)
+    assert {path.name for path in folder.iterdir()} == {*others, f"{LAST}.log", f"{LAST}.backup"}
+    assert paid(folder) == 40
