@@ -1,16 +1,19 @@
 """paxosctl archive: every command of a running cluster, in a folder. See `paxos_twisted.storage.archive`."""
 
 import calendar
+import gzip
 import signal
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
 import click
 
 from paxos_twisted.config.config import Config
+from paxos_twisted.core.registry import ENGINES
 from paxos_twisted.ctl.backup_commands import fetch, least_busy, present_members
 from paxos_twisted.ctl.command_line import Settings, fail, print_json, with_settings
 from paxos_twisted.ctl.replay import Stretch, check_archive, date, disk_failed
@@ -27,7 +30,7 @@ from paxos_twisted.storage.archive import (
     names_in,
     newest_log,
 )
-from paxos_twisted.storage.backup import BackupError, Head
+from paxos_twisted.storage.backup import Backup, BackupError, Head
 from paxos_twisted.storage.directory import Lock
 from paxos_twisted.storage.errors import StoreLocked
 from paxos_twisted.types import NO_NODE, NodeId
@@ -165,6 +168,7 @@ class Archive:
 
         def meanwhile(head: Head) -> None:
             if not new:
+                self._refuse_another_cluster(head)
                 if old is not None:
                     self._follow(old)
                 new.append(LogFile(file.with_suffix(LOG), head.log, head.slot))
@@ -184,13 +188,27 @@ class Archive:
         if old is not None:
             old.close()
         if old is not None and (old.log != head.log or old.slot < head.slot):
+            end = f", and up to slot {head.slot}" if old.slot < head.slot else f"; it goes on after slot {head.slot}"
             self._say(
                 f"what was asked from {date(old.seen_ms)} to {date(self._log.begun_ms)} is missing: after slot "
-                f"{old.slot}, and up to slot {head.slot}",
+                f"{old.slot}{end}",
                 missing=[old.seen_ms, self._log.begun_ms],
             )
         self._say(f"{file.name}: the state after slot {head.slot}; commands follow", backup=str(file), slot=head.slot)
         self._forget(min(_now_ms(), head.date_ms))  # one wrong clock deletes nothing
+
+    def _refuse_another_cluster(self, head: Head) -> None:
+        """Its backups would hide the older ones, and let them be deleted. Not every other cluster can be told: after a
+        gap, a later epoch or another process of EPaxos looks the same."""
+        for path in logs_in(self._folder)[-1:]:
+            with suppress(BackupError), gzip.open(path.with_suffix(BACKUP)) as source:  # a damaged one says nothing
+                old = Backup(source).head
+                if (
+                    (head.cluster, head.engine, head.application) != (old.cluster, old.engine, old.application)
+                    or head.epoch < old.epoch
+                    or (head.epoch == old.epoch and head.log != old.log and ENGINES[head.engine].is_ordered)
+                ):
+                    fail(f"{self._folder} is the archive of another cluster (a restored one is new): name a new folder")
 
     @staticmethod
     def _drop_log(backup: Path) -> None:

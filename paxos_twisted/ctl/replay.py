@@ -9,6 +9,7 @@ import time
 import zlib
 from collections.abc import Iterator
 from datetime import datetime
+from itertools import zip_longest
 from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
 
@@ -21,7 +22,7 @@ from paxos_twisted.core.registry import ENGINES
 from paxos_twisted.core.replicated import ReplicatedState, SnapshotError, digest_of, pieces_of, replay
 from paxos_twisted.ctl.command_line import fail
 from paxos_twisted.formats import problem_of
-from paxos_twisted.storage.archive import BACKUP, Read, is_damaged, logs_in, passages
+from paxos_twisted.storage.archive import BACKUP, Read, flaws_in, logs_in, passages
 from paxos_twisted.storage.backup import Backup, BackupError, Head
 from paxos_twisted.types import Slot
 
@@ -96,20 +97,34 @@ def read_backup(file: Path) -> Found:
     return Found(backup.head, backup.head.slot, pieces, backup.digest)
 
 
-def read_archive(folder: Path, until: Point | None) -> Found:
-    """What an archive has until then."""
+def _usable_logs(folder: Path) -> list[tuple[Path, Read]]:
+    """Each with its first passage. If there is none, the program ends."""
     logs = [(path, first) for path in logs_in(folder) if (first := next(passages(path), None)) is not None]
     if not logs:
+        _check_files(folder)
         fail(f"{folder} is no archive: `paxosctl archive` makes one")
+    return logs
+
+
+def _check_files(folder: Path) -> None:
+    if flaws := "; ".join(flaws_in(folder)):
+        fail(f"{flaws}. Put a copy there, or move the files of that date away: a .backup can be restored by itself")
+
+
+def read_archive(folder: Path, until: Point | None) -> Found:
+    """What an archive has until then."""
+    logs = _usable_logs(folder)
     begun = [path for path, first in logs if until is None or _is_before(first, until)]
     if not begun:
         fail(f"{folder} begins later: {date(logs[0][1].date_ms)}, after slot {logs[0][1].passage.slot}")
     path = begun[-1]
+    if until is not None and (slot := until.slot) is not None:  # a later log may count from an earlier slot on
+        path = next((one for one in begun[::-1] if any(read.passage.end[1] >= slot for read in passages(one))), path)
     again = Replay(read_backup(path.with_suffix(BACKUP)))
     is_there = again.go_on(path, until)
     if until is None:  # else the point was reached, or that is told
-        for damaged in (one for one in logs_in(folder) if one >= path and is_damaged(one)):
-            click.echo(f"{damaged} is damaged: what came after slot {again.state.applied} is lost", err=True)
+        for flaw in flaws_in(folder, path.stem):
+            click.echo(f"{flaw}: what came after slot {again.state.applied} is left out", err=True)
     if not is_there:
         fail(
             f"{folder} has nothing between {date(again.date_ms)}, after slot {again.state.applied}, and the next "
@@ -199,14 +214,11 @@ class Stretch(NamedTuple):
 
 def check_archive(folder: Path) -> Iterator[Stretch]:
     """Apply everything in an archive, and compare each backup with the state to which the commands before it lead. The
-    program ends at the first state that is wrong; or, if a log is damaged, when all that is left was told."""
-    logs = logs_in(folder)
-    if not logs:
-        fail(f"{folder} is no archive: `paxosctl archive` makes one")
-    backup = read_backup(logs[0].with_suffix(BACKUP))
-    for path, following in zip(logs, [*logs[1:], None], strict=True):
-        again, until, digest = Replay(backup), None, ""
-        first, begin = backup.slot, next(passages(path), None)
+    program ends at the first state that is wrong; or, if a file is damaged or lost, when all that is left was told."""
+    logs = _usable_logs(folder)
+    backup = read_backup(logs[0][0].with_suffix(BACKUP))
+    for (path, begin), following in zip_longest(logs, [path for path, _ in logs[1:]]):
+        again, first, until, digest = Replay(backup), backup.slot, None, ""
         if following is not None:
             names = {backup.head.log, *(read.passage.end[0] for read in passages(path))}
             backup = read_backup(following.with_suffix(BACKUP))
@@ -219,9 +231,8 @@ def check_archive(folder: Path) -> Iterator[Stretch]:
             path.with_suffix(BACKUP),
             first,
             again.state.applied,
-            again.date_ms if begin is None else begin.date_ms,
+            begin.date_ms,
             again.date_ms,
             is_followed=following is None or (until is not None and is_there),
         )
-    if damaged := [str(path) for path in logs if is_damaged(path)]:
-        fail(f"{', '.join(damaged)}: damaged; what is not named above cannot be restored")
+    _check_files(folder)

@@ -229,6 +229,24 @@ def logs_in(folder: Path) -> list[Path]:
     return [path for path in logs if path.exists() and path.with_suffix(BACKUP).exists()]
 
 
+def flaws_in(folder: Path, since: str = "") -> Iterator[str]:
+    """What is wrong with the files of an archive, from those with this name on.
+
+    Raises:
+        OSError: one cannot be read.
+    """
+    for name in names_in(folder):
+        backup, log = folder / f"{name}{BACKUP}", folder / f"{name}{LOG}"
+        if name < since or (folder / f"{backup.name}{UNFINISHED}").exists():
+            continue
+        if backup.exists() != log.exists():
+            yield f"{log if backup.exists() else backup} is missing"
+        elif log.exists() and is_damaged(log):
+            yield f"{log} is damaged"
+        elif log.exists() and next(passages(log), None) is None:
+            yield f"{log} is empty"
+
+
 def newest_log(folder: Path) -> LogFile | None:
     """The log to go on with; None: there is none, or its end is damaged."""
     for path in logs_in(folder)[-1:]:

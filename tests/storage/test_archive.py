@@ -4,6 +4,7 @@ import gzip
 import re
 import sys
 from collections.abc import Callable
+from io import BytesIO
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -18,7 +19,7 @@ from paxos_twisted.core.command import Command, Seal
 from paxos_twisted.core.engine import DecidedRun
 from paxos_twisted.core.replicated import ReplicatedState
 from paxos_twisted.ctl import archive, main
-from paxos_twisted.ctl.replay import Point, Replay, Stretch, check_archive, read_archive
+from paxos_twisted.ctl.replay import Point, Replay, Stretch, check_archive, read_archive, read_backup
 from paxos_twisted.formats import NEWEST
 from paxos_twisted.replica.tail import Tail
 from paxos_twisted.storage.archive import LogFile, Passage, logs_in, newest_log, seal_passage
@@ -35,9 +36,9 @@ LAST = "2001-01-01T000035Z"
 class Node:
     """A bank to which somebody pays 1 a slot, and which tells what it has applied."""
 
-    def __init__(self, is_ordered: bool = True) -> None:
+    def __init__(self, is_ordered: bool = True, disk: str = "a") -> None:
         self.state = ReplicatedState(APPLICATIONS["bank"].state_machine(), 1000, is_ordered=is_ordered, state_mib=1)
-        one: Any = SimpleNamespace(standing=SimpleNamespace(founders=((1, "a"),)), process="p")
+        one: Any = SimpleNamespace(standing=SimpleNamespace(founders=((1, disk),)), process="p")
         self.tail = Tail(self.state.applied, one, self.state)
 
     def decide(self, count: int) -> None:
@@ -53,7 +54,7 @@ class Node:
         """A new backup in the archive, and the log that follows it."""
         state = self.state
         log = self.tail.log
-        head = Head(NEWEST, "0.2.0", "local", "multipaxos", "bank", state.applied, 0, 0, log, 1000, 1)
+        head = Head(NEWEST, "0.2.0", "local", "multipaxos", "bank", state.applied, 0, state.epoch, log, 1000, 1)
         path = folder / f"2001-01-01T0000{state.applied + 1:02}Z.log"
         with gzip.open(path.with_suffix(".backup"), "wb") as file:
             file.writelines(stream(head, state.photograph()))
@@ -224,7 +225,7 @@ def test_a_wrong_clock_neither_deletes_backups_nor_hides_new_ones(
         made = node.back_up(tmp_path)
         for kind in ".log", ".backup":
             made.path.with_suffix(kind).rename(file.with_suffix(kind))
-        head = Mock(log=made.log, slot=made.slot, date_ms=DAY_MS + day * 86_400_000)
+        head = msgspec.structs.replace(read_backup(file).head, date_ms=DAY_MS + day * 86_400_000)
         meanwhile(head)
         return Mock(head=head)
 
@@ -264,3 +265,59 @@ def test_only_its_own_files_are_deleted(folder: Path, monkeypatch: pytest.Monkey
     writer._forget(DAY_MS)
     assert {path.name for path in folder.iterdir()} == {*others, f"{LAST}.log", f"{LAST}.backup"}
     assert paid(folder) == 40
+
+
+@pytest.mark.parametrize(
+    ("kind", "harm", "sentence"),
+    [
+        (".backup", Path.unlink, "is missing"),
+        (".log", Path.unlink, "is missing"),
+        (".log", lambda path: path.write_bytes(b""), "is empty"),
+    ],
+)
+def test_a_lost_file_is_told_and_fails_a_check(folder: Path, kind: str, harm: Any, sentence: str) -> None:
+    harm(folder / f"{LAST}{kind}")
+    for left in ("older ones", "nothing else"):
+        for words, code in ((["export"], int(left == "nothing else")), (["archive", "--verify"], 1)):
+            done = CliRunner().invoke(main.cli, [*words, str(folder)])
+            assert (done.exit_code, f"{LAST}{kind} {sentence}" in done.stderr) == (code, True), done.stderr
+            assert "slot 34" not in done.stdout
+        for path in folder.glob("*T0000[12]0Z.*"):
+            path.unlink()
+
+
+def test_a_backup_that_is_being_written_is_not_missing(folder: Path) -> None:
+    (folder / f"{LAST}.backup").rename(folder / f"{LAST}.backup.unfinished")
+    assert len(list(check_archive(folder))) == 2
+
+
+def go_on_with(node: Node, folder: Path, elsewhere: Path) -> None:
+    """Let an archive take its next backup from this node."""
+    log = node.back_up(elsewhere)
+    whole = gzip.decompress(log.path.with_suffix(".backup").read_bytes())
+    writer = archive.Archive(Mock(apis=lambda config: {}, is_json=False), Mock(), folder, None)
+    writer._begin(Mock(timeout_s=1, with_timeout=lambda _: Mock(long_order=lambda *_: BytesIO(whole))))
+    assert writer._log is not None
+    node.write(writer._log)
+
+
+def test_another_cluster_is_refused(
+    folder: Path, tmp_path_factory: pytest.TempPathFactory, capsys: pytest.CaptureFixture[str]
+) -> None:
+    before = set(folder.iterdir())
+    with pytest.raises(SystemExit):
+        go_on_with(Node(disk="b"), folder, tmp_path_factory.mktemp("other"))
+    assert "is the archive of another cluster" in capsys.readouterr().err
+    assert set(folder.iterdir()) == before
+
+
+def test_slots_are_found_although_a_rescued_cluster_counts_from_an_earlier_one(
+    folder: Path, tmp_path_factory: pytest.TempPathFactory, capsys: pytest.CaptureFixture[str]
+) -> None:
+    node = Node()
+    node.state.epoch = 1
+    node.decide(3)
+    go_on_with(node, folder, tmp_path_factory.mktemp("rescued"))
+    assert paid(folder, Point(Slot(37))) == 38
+    assert paid(folder) == 3
+    assert "is missing: after slot 39; it goes on after slot 2" in capsys.readouterr().out
