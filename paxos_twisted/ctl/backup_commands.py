@@ -40,7 +40,7 @@ from paxos_twisted.ctl.replay import (
 from paxos_twisted.observe.node_api import NodeApi, NodeError, NodeStatus, all_statuses
 from paxos_twisted.storage.archive import UNFINISHED
 from paxos_twisted.storage.backup import Backup, BackupError, Head, Source
-from paxos_twisted.storage.directory import FirstState, begin, create, sync_directory
+from paxos_twisted.storage.directory import FirstState, begin, contents, create, sync_directory
 from paxos_twisted.storage.errors import StoreError
 from paxos_twisted.types import NodeId
 
@@ -203,6 +203,8 @@ def restore(settings: Settings, file: Path, node: str, until: Point | None) -> N
     nodes = chosen(config, node)
     if until is not None and not file.is_dir():
         raise click.UsageError("A backup has one state only. --until is for the folder of an archive.")
+    for one in nodes:
+        _check_directory(config, one)
     if file.suffix == LINES and not file.is_dir():
         found = read_lines(file, config)
     else:
@@ -212,10 +214,7 @@ def restore(settings: Settings, file: Path, node: str, until: Point | None) -> N
     for one in nodes:
         path = config.node(one).data_dir
         try:
-            config.check_node(one)
             made[one] = path, create(path, config.shared.cluster, one, first)
-        except ConfigError as error:
-            exit_with_problems(error)
         except StoreError as error:
             fail(f"node {one}: {error}")
         except (OSError, sqlite3.Error) as error:
@@ -226,7 +225,25 @@ def restore(settings: Settings, file: Path, node: str, until: Point | None) -> N
         print_json({"slot": first.taken.slot, "nodes": {str(one): str(path) for one, (path, _) in made.items()}})
         return
     for one, (path, _) in made.items():
-        click.echo(f"node {one}: {path} has the state after slot {first.taken.slot}, and is ready for its first start")
+        click.echo(
+            f"node {one}: {path} has the state after slot {first.taken.slot}. To start it, type: "
+            f"paxosnode --config {config.path} --node-id {one}"
+        )
+
+
+def _check_directory(config: Config, node: NodeId) -> None:
+    """End the program, unless the data directory of this node can be made."""
+    try:
+        config.check_node(node)
+    except ConfigError as error:
+        exit_with_problems(error)
+    path = config.node(node).data_dir
+    if found := contents(path):
+        fail(
+            f"node {node}: {path} is not empty (it holds {', '.join(found[:5])}); nothing was restored. A restore "
+            "makes a new cluster, in directories of its own. If a restore was broken off, empty all directories that "
+            "it has made, and do it again"
+        )
 
 
 def _first_state(config: Config, found: Found, file: Path) -> FirstState:

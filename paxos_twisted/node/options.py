@@ -239,8 +239,10 @@ class Options(usage.Options):
     def _check_first_start(self, node_id: NodeId) -> None:
         """A node that starts with an empty disk has forgotten its promises, so that is never done by accident.
         [rule 53]"""
+        from paxos_twisted.storage.directory import DATABASE, contents  # noqa: PLC0415 (the help works without it)
+
         folder = self.config.node(node_id).data_dir
-        found = sorted(entry.name for entry in folder.iterdir()) if folder.is_dir() else []
+        found = contents(folder)
         command = f"paxosnode --config {self.config.path} --node-id {node_id}"
         if self["data-dir"]:
             command += f" --data-dir {folder}"
@@ -251,6 +253,14 @@ class Options(usage.Options):
                     f"{command} --first-start",
                     "If it has run before, its disk is lost. The others then have to let it in: paxosctl members set "
                     "(docs/running.md#change-the-members).",
+                ]
+            )
+        if found and self["first-start"] and DATABASE not in found:
+            raise ConfigError(
+                [
+                    f"{self.config.path}: --first-start, but {folder} is not empty ({', '.join(found[:5])}), and has "
+                    "no log. If a first start or `paxosctl restore` was broken off, empty the directory and do that "
+                    "again."
                 ]
             )
         if found and self["first-start"]:

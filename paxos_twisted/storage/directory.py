@@ -48,6 +48,21 @@ def first_state(state: ReplicatedState) -> FirstState:
     )
 
 
+def contents(path: Path) -> list[str]:
+    """The names in a data directory, if there is one; but for those that say nothing of a node: what each new file
+    system has, and the lock."""
+    return sorted({entry.name for entry in path.iterdir()} - {"lost+found", LOCK}) if path.is_dir() else []
+
+
+def _check_empty(path: Path) -> None:
+    if found := contents(path):
+        raise StoreNotEmpty(
+            f"{path} is not empty (it holds {', '.join(found[:5])}): a first start here would make the node forget "
+            f"what it has promised. Start it without the first-start option; or, if this node has really never run, "
+            f"empty the directory"
+        )
+
+
 def create(path: Path, cluster: str, node: NodeId, first: FirstState | None = None) -> str:
     """Make the data directory of a node that has never run before, and return its new random identity.
 
@@ -59,15 +74,10 @@ def create(path: Path, cluster: str, node: NodeId, first: FirstState | None = No
         OSError, sqlite3.Error: the disk failed.
     """
     path.mkdir(mode=0o700, parents=True, exist_ok=True)
-    found = sorted(entry.name for entry in path.iterdir())
-    if found:
-        raise StoreNotEmpty(
-            f"{path} is not empty (it holds {', '.join(found[:5])}): a first start here would make the node forget "
-            f"what it has promised. Start it without the first-start option; or, if this node has really never run, "
-            f"empty the directory"
-        )
+    _check_empty(path)
     lock = Lock(path)
     try:
+        _check_empty(path)  # another process may have been quicker
         identity = secrets.token_hex(16) + (f"+{first.taken.digest}" if first is not None else "")
         seal = Seal(cluster, node, identity, NEWEST if first is None else first.format)
         unfinished = path / f"{DATABASE}.new"

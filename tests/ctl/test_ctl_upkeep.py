@@ -222,3 +222,13 @@ def test_a_backup_with_a_wrong_end_is_not_good(nodes: Nodes, tmp_path: Path, cut
     backup_commands.fetch(giver(), file := tmp_path / "one.backup")
     file.write_bytes(file.read_bytes()[: -cut or None] + more)
     assert "its end is damaged" in nodes.type(f"backup --verify {file}").stderr
+
+
+def test_a_restore_makes_all_directories_or_none(nodes: Nodes, tmp_path: Path) -> None:
+    backup_commands.fetch(giver(), file := tmp_path / "one.backup")
+    (tmp_path / "data/2/lost+found").mkdir(parents=True)
+    (left := tmp_path / "data/2/node.db.new").touch()
+    assert "If a restore was broken off" in nodes.type(f"restore {file} all").stderr
+    assert not (tmp_path / "data/1").exists()
+    left.unlink()
+    assert f"paxosnode --config {nodes.config} --node-id 2\n" in nodes.type(f"restore {file} all").stdout

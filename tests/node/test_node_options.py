@@ -28,10 +28,13 @@ from paxos_twisted.storage.directory import Lock
 
 @pytest.fixture
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    """A folder with a cluster.yml of three nodes; node 2 has run before."""
+    """A folder with a cluster.yml of three nodes; node 1 has a new disk, 2 has run before, 3 is half made."""
     (tmp_path / "cluster.yml").write_text(make_config(1))
     (tmp_path / "data/2").mkdir(parents=True)
     (tmp_path / "data/2/node.db").write_text("")
+    (tmp_path / "data/1/lost+found").mkdir(parents=True)
+    (tmp_path / "data/3").mkdir()
+    (tmp_path / "data/3/node.db.new").write_text("")
     (tmp_path / "bad.yml").write_text("cluster: demo\napplication: bnk\nalpha: 0\nnodes: []\n")
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(Options, "environ", {})
@@ -120,6 +123,12 @@ bad.yml:4: nodes: there are no nodes; write 1, 3, 5, 7 or 9 of them (2F+1 nodes 
             + FIRST + " 2\n",
             id="a first start on a full directory",
         ),
+        pytest.param(
+            [*NODE, "3", "--first-start"],
+            "cluster.yml: --first-start, but %s/data/3 is not empty (node.db.new), and has no log. If a first start or "
+            "`paxosctl restore` was broken off, empty the directory and do that again.\n",
+            id="a first start on a directory that is half made",
+        ),
     ],
 )  # fmt: skip
 def test_unusable_configuration_is_told_on_stderr_and_exits_with_2(
@@ -152,7 +161,7 @@ def test_environment_stands_in_for_options_and_options_win(monkeypatch: pytest.M
 
 @pytest.mark.usefixtures("folder")
 def test_first_start_is_for_a_directory_that_is_missing_or_empty() -> None:
-    Path("data/3").mkdir()
+    Path("data/3/node.db.new").unlink()
     assert parsed(*NODE, "1", "--first-start")["first-start"]
     assert parsed(*NODE, "3", "--first-start")["first-start"]
 

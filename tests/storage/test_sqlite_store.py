@@ -164,7 +164,7 @@ def test_a_first_start_is_explicit_and_happens_once(tmp_path: Path) -> None:
     assert closed.wait(WAIT_S)
     identity = create(tmp_path / "new" / "data", CLUSTER, NODE)
     assert recovered_from(tmp_path / "new" / "data").identity == identity
-    with pytest.raises(StoreNotEmpty, match=r"is not empty \(it holds ballast, lock, node.db\)"):
+    with pytest.raises(StoreNotEmpty, match=r"is not empty \(it holds ballast, node.db\)"):
         create(tmp_path / "new" / "data", CLUSTER, NODE)
     assert identity != create(tmp_path / "other", CLUSTER, NODE)
 
