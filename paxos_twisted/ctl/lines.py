@@ -13,6 +13,7 @@ import click
 import msgspec
 
 from paxos_twisted.apps.registry import APPLICATIONS
+from paxos_twisted.apps.rows import ChecksRows
 from paxos_twisted.config.config import Config
 from paxos_twisted.core.registry import ENGINES
 from paxos_twisted.core.replicated import ReplicatedState, digest_of, pieces_of
@@ -90,6 +91,9 @@ def read_lines(file: Path, config: Config) -> Found:
                 rows[key] = row
     except OSError as error:
         disk_failed(error, file)
+    if isinstance(application, ChecksRows):
+        for table, key, why in application.wrong_rows():
+            fail(f"{file}, table {table.name}, key {msgspec.json.encode(key).decode()}: {why}")
     application.derive()
     state = ReplicatedState(application, shared.session_expiry, is_ordered=ENGINES[shared.engine].is_ordered)
     state.applied = slot = Slot(0)

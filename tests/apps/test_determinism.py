@@ -24,7 +24,7 @@ LETTERS = {
 """Methods of str that look into the Unicode tables of the Python that runs."""
 CALLS = {"repr", "ascii", "hash", "id", "float", "open", "print", "set", "frozenset", "format"}
 IMPORTS = {"time", "datetime", "random", "secrets", "unicodedata", "locale", "os", "sys", "re", "math", "traceback"}
-OUTSIDE = {"op_name"}
+OUTSIDE = {"op_name", "wrong_rows"}
 """Functions whose results are no part of the state."""
 ALLOWED = {
     ("apps/names.py", "frozenset"),  # nobody asks for its order

@@ -1,15 +1,19 @@
 """What an application holds can be written as lines of JSON, and read back."""
 
+import json
 import sys
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
+from click.testing import CliRunner, Result
 
+from paxos_twisted.apps.kv.state_machine import place_of
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.config.config import load
 from paxos_twisted.core.replicated import ReplicatedState, digest_of, pieces_of
+from paxos_twisted.ctl import main
 from paxos_twisted.ctl.lines import lines_of, read_lines
 from paxos_twisted.ctl.replay import Found, Replay
 from paxos_twisted.formats import NEWEST
@@ -36,6 +40,7 @@ def test_every_row_comes_back(tmp_path: Path, name: str) -> None:
     state = ReplicatedState(APPLICATIONS[name].state_machine(), 3000)
     for run in msgspec.msgpack.decode(recorded.body(name), type=list[bytes]):
         state.apply(Slot(state.applied + 1), state.decoder.decode(run))
+        assert not list(getattr(state.application, "wrong_rows", list)())
     pieces = list(pieces_of(state))
     head = Head(NEWEST, "", "local", "multipaxos", name, state.applied, 0, session_expiry=3000)
     found = Found(head, state.applied, pieces, digest_of(state.applied, pieces))
@@ -66,3 +71,52 @@ def test_a_line_that_makes_no_sense_is_told(
     with pytest.raises(SystemExit):
         read_lines(tmp_path / "some.jsonl", load(tmp_path / "cluster.yml"))
     assert sentence in capsys.readouterr().err
+
+
+ID = "A" * 22 + "=="
+GOOD: dict[str, dict[str, tuple[Any, Any]]] = {
+    "bank": {"accounts": (1, 5)},
+    "chat": {"rooms": ("r", [0, 1, 50, 9]), "messages": (["r", 0], [ID, 9, "a", "b"]), "ids": (["r", ID], 0)},
+    "kv": {"entries": ("k", ""), "held": ("k", [7, 1]), "owners": (7, [1000, 2, ["k"]]), "fences": (place_of("k"), 1)},
+    "auction": {
+        "auctions": ("a", [1, 9, 0, 0, 9, 0, "", 0, 0, 1]),
+        "events": (["a", 0], ["started", 9, 1, 0, "", 0]),
+    },
+}
+
+
+@pytest.mark.parametrize(
+    ("name", "table", "instead", "sentence"),
+    [
+        ("bank", "accounts", (1, -5), "table accounts, key 1: a balance"),
+        ("bank", "accounts", (1, 2**64 - 1), "table accounts, key 1: a balance"),
+        ("bank", "accounts", (-1, 5), "table accounts, key -1: an account"),
+        ("chat", "messages", None, 'table messages, key ["r",0]: it is missing'),
+        ("chat", "messages", (["r", 0], [ID, 9, "a", "longer"]), 'table rooms, key "r": its messages count for 55'),
+        ("chat", "rooms", ("r", [0, 2**60, 50, 9]), 'table rooms, key "r": its positions'),
+        ("chat", "rooms", None, 'table messages, key ["r",0]: no room'),
+        ("chat", "ids", None, 'table messages, key ["r",0]: the table ids'),
+        ("chat", "horizon", (0, 2**64 - 1), "table horizon, key 0"),
+        ("kv", "entries", ("", ""), 'table entries, key ""'),
+        ("kv", "entries", None, 'table held, key "k": there is no such entry'),
+        ("kv", "owners", None, 'table held, key "k": its owner'),
+        ("kv", "owners", (7, [1000, -1, ["k"]]), "table owners, key 7"),
+        ("kv", "fences", None, 'table held, key "k": its number'),
+        ("auction", "events", None, 'table events, key ["a",0]: it is missing'),
+        ("auction", "auctions", None, 'table events, key ["a",0]: no auction'),
+        ("auction", "auctions", ("a", [1, 9, 0, 0, 9, -5, "", 0, 0, 1]), 'table auctions, key "a"'),
+        ("auction", "horizons", (0, -1), "table horizons, key 0"),
+    ],
+)
+def test_a_state_that_the_application_cannot_have_is_refused(
+    tmp_path: Path, name: str, table: str, instead: Any, sentence: str
+) -> None:
+    def restore(tables: dict[str, Any]) -> Result:
+        lines = [json.dumps({"table": at, "key": one[0], "row": one[1]}) for at, one in tables.items() if one]
+        file.write_text("\n".join(lines))
+        return CliRunner().invoke(main.cli, ["restore", str(file), "all", "--config", str(config)])
+
+    file, config = tmp_path / "some.jsonl", tmp_path / "cluster.yml"
+    config.write_text(CONFIG.format(name))
+    assert sentence in restore(GOOD[name] | {table: instead}).stderr
+    assert restore(GOOD[name]).exit_code == 0

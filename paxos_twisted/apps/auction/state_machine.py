@@ -7,7 +7,7 @@ whichever it is, and usually it is the Close that the leader proposes by itself.
 stays true: in the order of the log no bid counts behind it.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
 from typing import Annotated, Any, Literal
 from zlib import crc32
@@ -25,6 +25,7 @@ from paxos_twisted.apps.auction.limits import (
     AUCTIONS_MEASURED_MAX,
 )
 from paxos_twisted.apps.names import is_name
+from paxos_twisted.apps.rows import WrongRow, are_counts
 from paxos_twisted.core.application import Application, Footprint, Number
 from paxos_twisted.core.table import Table
 from paxos_twisted.core.users import SPEAK_AS
@@ -244,6 +245,28 @@ class AuctionHouse(Application):
             for name, auction in part.items():
                 if auction.is_live and auction.deadline:
                     self._await((auction.deadline, name))
+
+    def wrong_rows(self) -> Iterator[WrongRow]:
+        """See `paxos_twisted.apps.rows`."""
+        for name, one in self.auctions.items():
+            if not (0 < len(name) <= AUCTION_NAME_CHARACTERS_MAX and is_name(name)):
+                yield self.auctions, name, "no auction can have this name"
+            if not are_counts(one.edition, one.started, one.deadline, one.ended, one.clock - 1, one.bids, one.kept):
+                yield self.auctions, name, "one of its numbers is too small or too large"
+            if not 0 <= one.highest <= AUCTION_BID_MAX or len(one.bidder) > AUCTION_BIDDER_CHARACTERS_MAX:
+                yield self.auctions, name, "nobody can have made its highest bid"
+            if not 0 <= one.end - one.kept <= AUCTION_EVENTS_MAX:
+                yield self.auctions, name, f"its positions must be those of at most {AUCTION_EVENTS_MAX} events"
+            keys = [(name, position) for position in range(one.kept, one.end)]
+            yield from ((self.events, key, "it is missing") for key in keys if self.events.get(key) is None)
+        for (name, position), event in self.events.items():
+            if (its := self.auctions.get(name)) is None or not its.kept <= position < its.end:
+                yield self.events, (name, position), "no auction keeps it"
+            if len(event.bidder) > AUCTION_BIDDER_CHARACTERS_MAX:
+                yield self.events, (name, position), "the name of its bidder is too long"
+        for place, position in self.horizons.items():
+            if not (0 <= place < PLACES and are_counts(position)):
+                yield self.horizons, place, "one of its numbers is too small or too large"
 
     def needs(self, op: AuctionOp) -> Sequence[str]:
         """Everybody may look, and bid under his own name."""

@@ -8,6 +8,7 @@ import msgspec
 from msgspec import Meta
 
 from paxos_twisted.apps.bank.limits import BANK_ACCOUNT_MAX, BANK_AMOUNT_MAX, BANK_BALANCE_MAX
+from paxos_twisted.apps.rows import WrongRow
 from paxos_twisted.core.application import Application, Footprint
 from paxos_twisted.core.table import Table
 from paxos_twisted.limits import SERIES_MAX
@@ -125,6 +126,14 @@ class Bank(Application):
     def tables(self) -> Iterable[Table[int, int]]:
         """The accounts are the whole state."""
         return (self.accounts,)
+
+    def wrong_rows(self) -> Iterator[WrongRow]:
+        """See `paxos_twisted.apps.rows`."""
+        for account, balance in self.accounts.items():
+            if not 0 <= account <= BANK_ACCOUNT_MAX:
+                yield self.accounts, account, f"an account has a number from 0 to {BANK_ACCOUNT_MAX}"
+            if not 0 <= balance <= BANK_BALANCE_MAX:
+                yield self.accounts, account, f"a balance is from 0 to {BANK_BALANCE_MAX}"
 
     def needs(self, op: BankOp) -> Sequence[str]:
         """Everybody may pay in. The rest is for the owners of an account, who have a right with its number."""

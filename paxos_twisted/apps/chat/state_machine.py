@@ -4,7 +4,7 @@ A room comes into being with its first message. It keeps its newest messages; wh
 says from which position on messages are still there. Somebody may remove it, with all that was said there.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Annotated, Any
 
@@ -22,6 +22,7 @@ from paxos_twisted.apps.chat.limits import (
     CHAT_ROOMS_LISTED_MAX,
 )
 from paxos_twisted.apps.names import is_name
+from paxos_twisted.apps.rows import WrongRow, are_counts
 from paxos_twisted.core.application import Application, Footprint, Number
 from paxos_twisted.core.table import Table
 from paxos_twisted.core.users import SPEAK_AS
@@ -180,6 +181,31 @@ class Chat(Application):
     def derive(self) -> None:
         """How long the messages are."""
         self.bytes = sum(room.bytes for part in self.rooms.parts for room in part.values())
+
+    def wrong_rows(self) -> Iterator[WrongRow]:
+        """See `paxos_twisted.apps.rows`."""
+        for name, room in self.rooms.items():
+            if not (0 < len(name) <= CHAT_ROOM_CHARACTERS_MAX and is_name(name)):
+                yield self.rooms, name, "no room can have this name"
+            if not (are_counts(room.kept) and 0 <= room.end - room.kept <= CHAT_ROOM_MESSAGES_MAX):
+                yield self.rooms, name, f"its positions must be those of at most {CHAT_ROOM_MESSAGES_MAX} messages"
+            keys = [(name, position) for position in range(room.kept, room.end)]
+            yield from ((self.messages, key, "it is missing") for key in keys if self.messages.get(key) is None)
+            if room.bytes != (size := sum(size_of(self.messages[key]) for key in keys)):
+                yield self.rooms, name, f"its messages count for {size} bytes, not for {room.bytes}"
+        for (name, position), message in self.messages.items():
+            if (its := self.rooms.get(name)) is None or not its.kept <= position < its.end:
+                yield self.messages, (name, position), "no room keeps it"
+            if self.ids.get((name, message.id)) != position:
+                yield self.messages, (name, position), "the table ids must have its position"
+            if len(message.author) > CHAT_AUTHOR_CHARACTERS_MAX or len(message.body) > CHAT_BODY_CHARACTERS_MAX:
+                yield self.messages, (name, position), "its author or its text is too long"
+        for (name, its_id), position in self.ids.items():
+            if (meant := self.messages.get((name, position))) is None or meant.id != its_id or len(its_id) != 16:
+                yield self.ids, (name, its_id), "it must be the id of that message, 16 bytes"
+        for key, position in self.horizon.items():
+            if key or not are_counts(position):
+                yield self.horizon, key, "there is one row, 0, with a position"
 
     def needs(self, op: ChatOp) -> Sequence[str]:
         """Everybody may read everything, and write under his own name."""

@@ -13,7 +13,7 @@ A key may end with its *owner*, some program that says now and then that it is a
    number is another one, and nothing happens.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b
 from typing import Annotated, Any
 from zlib import crc32
@@ -32,6 +32,7 @@ from paxos_twisted.apps.kv.limits import (
     KV_VALUE_BYTES_MAX,
 )
 from paxos_twisted.apps.kv.silence import Silence
+from paxos_twisted.apps.rows import WrongRow, are_counts
 from paxos_twisted.core.application import Application, Footprint
 from paxos_twisted.core.table import Table
 
@@ -286,6 +287,27 @@ class KeyValueStore(Application):
         self.bytes = sum(_length(key) + len(value) for part in self.entries.parts for key, value in part.items())
         self.bytes += sum(_lengths(owner.keys) for part in self.owners.parts for owner in part.values())
         self.silence.begin()
+
+    def wrong_rows(self) -> Iterator[WrongRow]:
+        """See `paxos_twisted.apps.rows`."""
+        for key, value in self.entries.items():
+            if not is_key(key) or len(value) > KV_VALUE_BYTES_MAX:
+                yield self.entries, key, f"a key has 1 to {KV_KEY_BYTES_MAX} bytes, a value up to {KV_VALUE_BYTES_MAX}"
+        for number, owner in self.owners.items():
+            if not (0 < number < 2**63 and 0 < owner.silence_ms <= KV_SILENCE_MS_MAX and are_counts(owner.spoken - 1)):
+                yield self.owners, number, "one of its numbers is too small or too large"
+            if not len(dict.fromkeys(filter(is_key, owner.keys))) == len(owner.keys) <= KV_OWNER_KEYS_MAX:
+                yield self.owners, number, f"an owner has up to {KV_OWNER_KEYS_MAX} keys, each of them once"
+        for key, held in self.held.items():
+            if self.entries.get(key) is None:
+                yield self.held, key, "there is no such entry"
+            if (its := self.owners.get(held.owner)) is None or key not in its.keys:
+                yield self.held, key, "its owner is missing, or does not have this key"
+            if not 0 <= held.number <= (self.fences.get(place_of(key)) or 0):
+                yield self.held, key, f"its number must be from 0 to that in the table fences, key {place_of(key)}"
+        for place, number in self.fences.items():
+            if not (0 <= place < PLACES and are_counts(number)):
+                yield self.fences, place, "one of its numbers is too small or too large"
 
     def needs(self, op: KvOp) -> Sequence[str]:
         """To read or write each key; for a list, all keys with its prefix."""
