@@ -137,7 +137,7 @@ def spread(waits: list[float]) -> str:
 
 def odd_numbers(text: str) -> list[int]:
     """The value of --sizes."""
-    sizes = [int(word) for word in text.split(",")]
+    sizes = [int(word) if word.strip().isdecimal() else 0 for word in text.split(",")]
     if any(size not in range(1, NODES_MAX + 1, 2) for size in sizes) or any(a == b for a, b in pairwise(sizes)):
         raise ValueError(f"write odd numbers up to {NODES_MAX}, each different from the one before")
     return sizes

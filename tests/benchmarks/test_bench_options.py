@@ -4,7 +4,7 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from benchmarks import large, profile, programs, replicas, sustained, versus
+from benchmarks import large, members, profile, programs, replicas, sustained, versus
 
 MAINS = {
     "large": large.main,
@@ -33,6 +33,11 @@ def test_nothing_is_measured_no_times(name: str, option: str) -> None:
 @pytest.mark.parametrize("loads", ["", "1", "0x1", "1x", "1x1,", "1x1;2x2", "axb"])
 def test_a_load_is_two_numbers(loads: str) -> None:
     refused(profile.main, "--loads", loads)
+
+
+@pytest.mark.parametrize("sizes", ["x", "", "3,", "4", "3,3"])
+def test_sizes_are_odd_numbers(sizes: str) -> None:
+    assert "write odd numbers" in CliRunner().invoke(members.main, ["--sizes", sizes]).output
 
 
 def refused(command: click.Command, option: str, value: str) -> None:
