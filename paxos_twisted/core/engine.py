@@ -219,7 +219,8 @@ class Engine(Protocol):
         ...
 
     def resign(self, cause: str) -> None:
-        """Give up leadership, if held, and do not seek it for a while: "asked" or "stopping"."""
+        """Give up leadership, if held, and do not seek it for a while: "asked", "stopping", or "sealed": the epoch has
+        ended, so the others need not elect anybody."""
         ...
 
     def on_snapshot(self, slot: Slot) -> None:

@@ -67,7 +67,7 @@ class SteppedDown(msgspec.Struct, frozen=True, tag=True):
 
     rnd: Round
     cause: str
-    """round, quorum, disk-full, disk-slow, asked, stopping, stall."""
+    """round, quorum, disk-full, disk-slow, asked, stopping, sealed, stall."""
 
 
 class Healed(msgspec.Struct, frozen=True, tag=True):

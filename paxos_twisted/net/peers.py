@@ -32,8 +32,8 @@ from paxos_twisted.types import NO_NODE, NodeId
 from paxos_twisted.wire.handshake import PeerHello, PeerWelcome, Rejected
 
 KEPT_S: Final = 1.0
-"""So long a stream of the epoch before may take to greet again. Its peer has missed the seal, and is told so when it
-dials anew."""
+"""So long a stream of the epoch before may take to greet again. Its peer has left. Or it has missed the seal, and is
+told so when it dials anew."""
 
 LATER_S: Final = 0.05
 """By then an epoch serves clients, as a rule."""
@@ -136,21 +136,19 @@ class PeerLinks:
         before._next = self
         for stream in list(before.streams.values()):
             before.pass_on(stream)
-        before.stop(keep_from=self.links)
         self._before = before, clock.callLater(KEPT_S, self._end_before)
 
-    def stop(self, *, keep_to: Collection[NodeId] = (), keep_from: Collection[NodeId] = ()) -> None:
-        """Stop dialling and sending; what has been written still goes out. Streams from peers end too. Those to and
-        from the nodes that are named stay open for the next epoch; no message of this one is taken any more."""
+    def stop(self, *, keeps: bool = False) -> None:
+        """Stop dialling and sending; what has been written still goes out. Streams from peers end too. `keeps`: all
+        streams stay open for the next epoch; no message of this one is taken any more."""
         self._is_stopped = True
         self.receive = lambda sender, message: None  # whoever took them may be in the next epoch soon
         self._held.clear()
         self._end_before()
-        for peer, link in self.links.items():
-            link.stop(keeps=peer in keep_to)
-        for peer, stream in list(self.streams.items()):
-            if peer not in keep_from:
-                stream.connection.finish()
+        for link in self.links.values():
+            link.stop(keeps=keeps)
+        for stream in [] if keeps else list(self.streams.values()):
+            stream.connection.finish()
 
     def _end_before(self) -> None:
         if self._before is not None:

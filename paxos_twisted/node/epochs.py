@@ -208,6 +208,7 @@ class Epochs(Service):
         standing = self._leave(parts, epoch)
         if standing.forgotten:  # nobody waits for this node, and it may share its processor with those that stay
             await deferLater(cast(IReactorTime, self._node.reactor), LATER_S)
+            parts.links.stop()
         if (written := cross(driver, standing, formats)) is not None:
             await self._node.go_on(written)
         else:
@@ -232,8 +233,7 @@ class Epochs(Service):
         log.info("epoch {epoch} begins, with the members {members}", epoch=epoch.number, members=names)
         self._node.events.happenings.note("sealed")
         self.leader, self.first = epoch.leader, epoch.first or members
-        staying = members if node in members and participation.standing.founders else []  # learners would only delay it
-        parts.links.stop(keep_to=staying, keep_from=staying)
+        parts.links.stop(keeps=bool(participation.standing.founders))  # those of a learner would only delay it
         parts.hasher.stop()
         parts.clients.tell_members(epoch.seats)
         parts.clients.give_up(f"the members have changed at node {node}; repeat the request, with the same seq")

@@ -5,6 +5,7 @@ import re
 import secrets
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Annotated, Any, Final, Literal, NoReturn, cast
 
 import msgspec
@@ -207,8 +208,8 @@ class Orders:
         for seat in seats:
             if driver.state.users.called(f"node-{seat.node}") and seat.node not in driver.addresses:
                 raise ValueError(f"node {seat.node} was logged out, and its old key would fit again; take another id")
-        self._inputs.call(driver.seal, seats, format_no)
-        hold_clients(parts, self._inputs)  # behind the seal they would be void
+        hold = partial(hold_clients, parts, self._inputs)  # behind the seal they would be void
+        self._inputs.call(driver.seal, seats, format_no, hold)
         return {"epoch": epoch + 1}
 
     def handover(self, order: dict[str, Any]) -> dict[str, Any]:

@@ -49,6 +49,10 @@ NEW = Standing()
 """Of a node that has never taken part."""
 
 
+def _nothing(*_: object) -> None:
+    """Nobody wants to know."""
+
+
 class Driver:
     """One node, without its sockets, files and clocks.
 
@@ -344,14 +348,20 @@ class Driver:
 
         self.backlog.once_applied(take)
 
-    def seal(self, seats: tuple[Seat, ...], format_no: int = NEWEST) -> None:
-        """Propose that the state goes to other members, or goes on in another format. Until that is decided, or another
-        node leads, reads wait: this leader may be the last to hear that it leads no more."""
-        self.reads.sealed_round = self.engine.round
-        self.intake.propose()
-        position = Slot(self.state.applied + self.intake.waiting + 1)
-        seal = Seal(self.state.epoch, seats, position, format_no, self._heir(seats))
-        self.engine.on_propose(Batch(msgspec.msgpack.encode(seal), 1))
+    def seal(self, seats: tuple[Seat, ...], format_no: int = NEWEST, then: Callable[[], None] = _nothing) -> None:
+        """Propose that the state goes to other members, or goes on in another format: with the next commands, and
+        `then` say so. Until that is decided, or another node leads, reads wait: this leader may be the last to hear that
+        it leads no more."""
+
+        def add() -> None:
+            if self.engine.takes_commands:
+                self.reads.sealed_round = self.engine.round
+                position = Slot(self.state.applied + self.intake.waiting + 1)
+                seal = Seal(self.state.epoch, seats, position, format_no, self._heir(seats))
+                self.intake.add(msgspec.msgpack.encode(seal), [cast(Entry, seal)])
+                then()
+
+        self.intake.add_last = add
         self.shell.flush_soon()
 
     def _heir(self, seats: tuple[Seat, ...]) -> NodeId:
@@ -468,7 +478,7 @@ class Driver:
     def end_epoch(self, seal: Seal) -> None:
         """A seal was applied."""
         self.engine.on_tick(self.now_ms)  # with these two the others hear now how far all is decided
-        self.engine.resign("stopping")
+        self.engine.resign("sealed")
         self._carry_out(self.engine.take_output())
         self.shell.on_sealed(seal)
 
@@ -478,7 +488,3 @@ class Driver:
         self.tail.begin(self.state.applied)
         if self.applier.feeds is not None:
             self.applier.feeds.on_installed()
-
-
-def _nothing(*_: object) -> None:
-    """Nobody wants to know."""

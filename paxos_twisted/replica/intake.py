@@ -16,6 +16,9 @@ from paxos_twisted.replica.writes import Writes
 DECODED_MAX = 32_768
 """Commands kept decoded, with at most PROPOSED_BYTES_MAX. A batch that is dropped is decoded once more."""
 
+QUIET_MS = 200
+"""When no run was proposed for so long, nobody waits for the next one."""
+
 Entry = Command[Any] | Series[Any] | None
 
 
@@ -46,6 +49,8 @@ class Intake:
         self.limits = limits
         self.now_ms = 0
         """When the last tick was."""
+        self.add_last: Callable[[], None] | None = None
+        """Adds a command behind those of the next run, so that it needs no write of its own. Is called once."""
         self._engine = engine
         self._backlog = backlog
         self._writes = writes
@@ -85,11 +90,17 @@ class Intake:
 
     def flush(self) -> None:
         """The end of a turn: propose what was gathered, unless it had better wait for more."""
-        if self._raws and not self._is_gathering and not self._look_again():
+        if self._raws:
+            if not self._is_gathering and not self._look_again():
+                self.propose()
+        elif self.add_last is not None and self.now_ms - self._proposed_ms >= QUIET_MS:
             self.propose()
 
     def propose(self) -> None:
         """Give what was gathered to the engine, now."""
+        if self.add_last is not None:
+            add_last, self.add_last = self.add_last, None
+            add_last()
         if not self._raws:
             return
         body, commands = b"".join(self._raws), self._commands

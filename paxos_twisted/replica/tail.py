@@ -112,7 +112,7 @@ class Tail:
 
     def end(self, last: Slot, begins: Slot) -> tuple[Ended, ...]:
         """The epoch has ended with slot `last`, and the next one begins behind `begins`: what its tail must know."""
-        runs = [dated for dated in self._runs if dated[1].slot <= last]  # what is decided behind it is void
+        runs = self._runs[: bisect_right(self._runs, last, key=lambda dated: dated[1].slot)]  # the rest is void
         ended = [*self.ended, Ended(self.log, self._after, runs, self._bytes, begins)]
         while len(ended) > 1 and sum(one.size for one in ended) > TAIL_BYTES_MAX:
             del ended[0]

@@ -40,7 +40,7 @@ def started() -> tuple[Shell, FakeTransport, FakeTransport]:
 
 
 def leave(shell: Shell) -> None:
-    shell.links.stop(keep_to=(TWO, THREE), keep_from=(TWO, THREE))
+    shell.links.stop(keeps=True)
     shell.sockets.attempts.clear()
 
 
@@ -139,8 +139,9 @@ def test_a_peer_that_has_moved_is_dialled_anew() -> None:
     shell, to, _ = started()
     leave(shell)
     arrive(shell, port=7200, first=(1, 2, 3))
-    assert to.is_half_closed
     assert dialled(shell) == [TWO, THREE]
+    shell.clock.advance(KEPT_S)
+    assert to.is_half_closed
 
 
 @pytest.mark.parametrize(

@@ -449,10 +449,10 @@ class Leading:
         if not was_leader:
             return
         self.outbox.out.events.append(SteppedDown(rnd, cause))
-        if cause != "round":
+        if cause not in ("round", "sealed"):
             self.outbox.send(replica.others, Resign(replica.node, rnd))
         if self.monarch is None and self.sticky.leader == replica.node:
-            self._lose_leader("handover" if cause in ("asked", "stopping") else cause)
+            self._lose_leader("handover" if cause in ("asked", "stopping", "sealed") else cause)
             if (
                 cause != "round"
             ):  # else it may be that nobody leads in the higher round: the pre-vote will tell, at once

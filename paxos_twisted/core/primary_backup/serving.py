@@ -255,9 +255,9 @@ class Serving:
         replica.asking.stop()
         epoch = primary.view.epoch
         self.outbox.out.events.append(SteppedDown(epoch, "round" if cause == "view" else cause))
-        if cause != "view":
+        if cause not in ("view", "sealed"):
             self.outbox.send(replica.others, Resign(replica.node, epoch, replica.is_leaving))
-        lost = {"asked": "handover", "stopping": "handover", "quorum": "quorum"}
+        lost = {"asked": "handover", "stopping": "handover", "sealed": "handover", "quorum": "quorum"}
         replica.lose_leader(lost.get(cause, "round"))
 
     def check_invariants(self) -> None:
