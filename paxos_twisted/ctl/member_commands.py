@@ -34,7 +34,7 @@ from paxos_twisted.observe.node_api import (
     NodeStatus,
     all_statuses,
 )
-from paxos_twisted.types import NO_SLOT, NodeId
+from paxos_twisted.types import NO_NODE, NO_SLOT, NodeId
 
 ASK_AGAIN_S = 2.0
 LOOK_S = 0.2
@@ -219,12 +219,12 @@ def _set(
 ) -> None:
     """Those that are `named` get the address of the configuration, and count with the data directory that they have."""
     newest = _newest(statuses)
-    serving = [status for status in statuses.values() if isinstance(status, NodeStatus) and status.ready]
+    serving = [status for status in statuses.values() if isinstance(status, NodeStatus) and status.leader != NO_NODE]
     if len({status.rescue for status in serving}) > 1:
         rescued = ", ".join(str(status.node) for status in serving if status.rescue == newest.rescue)
         fail(
-            f"two clusters serve clients: node {rescued} since its rescue, and the old one. Stop the nodes of the one "
-            "that you give up. Nothing was changed"
+            f"two clusters run: node {rescued} since its rescue, and the old one, which may have newer data. Stop the "
+            "nodes of the one that you give up. Nothing was changed"
         )
     members = {member.node: member for member in newest.members}
     known = {node: member.identity for node, member in members.items()}

@@ -441,6 +441,4 @@ class Arrivals:
         self._port.reply(client, reply)
 
     def _stopping(self, client: int, seq: int) -> Reply:
-        return NoLeader(
-            ClientId(client), seq, RETRY_AFTER_MS, f"node {self._port.local.node} is stopping; ask another node"
-        )
+        return NoLeader(ClientId(client), seq, RETRY_AFTER_MS, self._port.why_draining)

@@ -195,7 +195,9 @@ class ClientPort:
         """Clients choose their ids, and can choose such that a dictionary searches through all of them for each. Nobody
         can who does not know this number."""
         self.is_draining = False
-        """The node stops, or its log has ended: requests are no longer taken."""
+        """The node stops, its log has ended, or it has a `rival`: requests are no longer taken."""
+        self.rival = ""
+        """See `paxos_twisted.net.peers.PeerLinks.rival`."""
         self.has_left: Callable[[], bool] = lambda: False
         """The node is no member any more: it does not hear whose rights have ended."""
         frame_type = request_type(application.op_type, application.series_type)
@@ -231,12 +233,18 @@ class ClientPort:
         self._has_answered = False  # since then
         self._writes_done = 0  # until then
 
+    @property
+    def why_draining(self) -> str:
+        """For clients."""
+        node = self.local.node
+        return f"node {node} does not serve: {self.rival}" if self.rival else f"node {node} is stopping; ask another node"
+
     def welcome(self, connection: FrameConnection, hello: ClientHello) -> ClientStream | None:
         """Take a client's connection, or reject it and return None."""
         rejected = self.local.check_client(hello)
         is_held = self.arrivals.is_held
         if rejected is None and self.is_draining and not is_held:
-            rejected = Rejected("full", f"node {self.local.node} is stopping; ask another node")
+            rejected = Rejected("full", self.why_draining)
         user = 0
         try:
             user = self.log_in.number_of(connection.who, hello.token)

@@ -70,7 +70,7 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
             text = (
                 f"the cluster was rescued without node {left} ({when}). To let it in again, type: paxosctl members set"
             )
-            return Rejected("epoch", text)
+            return Rejected("epoch" if left == self.node else "rescue", text)
         if hello.epoch != self.epoch:
             times = f"{self.epoch} times for node {self.node}, {hello.epoch} times for node {hello.sender}"
             return Rejected("epoch", f"the members have changed {times}: who is behind asks the others")

@@ -85,8 +85,8 @@ class PeerLink:
         """How often the stream came up."""
         self.rejection = ""
         """Why the peer does not let us in, or we do not let it; empty when nothing is wrong."""
-        self.is_in_other_epoch = False
-        """The peer has not heard of the same members as this node."""
+        self.reason = ""
+        """With which the peer has rejected the last greeting; empty: it has not, or nobody is there any more."""
         self.trouble = ""
         """Why there is no connection to the peer; empty when there is one."""
         self._bytes_of_past_streams = 0
@@ -199,7 +199,7 @@ class PeerLink:
 
     def on_failed(self, reason: Failure) -> None:
         """There is no connection."""
-        self._connector = None
+        self._connector, self.reason = None, ""
         if self.phase is Phase.STOPPED:
             return
         self._note_trouble(why(reason))
@@ -218,7 +218,7 @@ class PeerLink:
         except GreetingError as error:
             self._reject(str(error))
             return
-        self.is_in_other_epoch = isinstance(greeting, Rejected) and greeting.reason == "epoch"
+        self.reason = greeting.reason if isinstance(greeting, Rejected) else ""
         if isinstance(greeting, Rejected):
             self._reject(greeting.text)
             return

@@ -70,6 +70,7 @@ class PeerLinks:
         self.local = local
         self.on_newer_epoch: Callable[[], None] = lambda: None
         self._epoch_heard = local.epoch
+        self._stranger = NO_NODE, 0.0  # who has greeted from a later epoch and is no member here; until when that counts
         self._is_stopped = False
         self._next: PeerLinks | None = None  # those of the next epoch
         self._before: tuple[PeerLinks, DelayedCall] | None = None  # those of the last one, and when their streams end
@@ -218,6 +219,8 @@ class PeerLinks:
             self._reject(connection, node, rejected)
             if rejected.reason == "epoch":
                 self._hear_of(hello.epoch)
+                if node not in self.local.members and hello.epoch > self.local.epoch:
+                    self._stranger = node, self.connections.clock.seconds() + 3 * REDIAL_MAX_S
             return None
         self._refusals.pop(node, None)
         old = self.streams.get(node)
@@ -267,7 +270,21 @@ class PeerLinks:
     @property
     def is_in_other_epoch(self) -> bool:
         """A peer has not heard of the same members as this node."""
-        return any(link.is_in_other_epoch for link in self.links.values())
+        return any(link.reason in ("epoch", "rescue") for link in self.links.values())
+
+    def rival(self, *, began_empty: bool) -> str:
+        """Why clients belong to other nodes, as long as one of these runs; empty: they do not. `began_empty`: this
+        cluster was not restored from a backup, so its nodes may only have lost their disks."""
+        for node, link in self.links.items():
+            if link.reason == "rescue":
+                return f"node {node} says: {link.rejection}"
+        node, until_s = self._stranger
+        if began_empty and not self.local.epoch and self.connections.clock.seconds() < until_s:
+            return (
+                f"node {node} has data of this cluster that this node lacks. If disks were lost, stop all nodes and "
+                f"type: paxosctl rescue {node}. To begin without that data, stop node {node}"
+            )
+        return ""
 
     def rejections(self) -> list[str]:
         """Sentences for people: which peers reject us, or are rejected by us, and why."""

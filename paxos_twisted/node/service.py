@@ -34,7 +34,7 @@ from paxos_twisted.core.command import Seal
 from paxos_twisted.core.engine import DiskState, LinkState, LogDamaged
 from paxos_twisted.core.events import Event
 from paxos_twisted.core.replicated import ReplicatedState
-from paxos_twisted.core.standing import Standing
+from paxos_twisted.core.standing import Standing, backup_of
 from paxos_twisted.identity import Identity, node_file
 from paxos_twisted.net.clients import operations_of
 from paxos_twisted.net.connections import Connections
@@ -405,9 +405,18 @@ class NodeService(MultiService):
         self.inputs.on_tick(int(now * 1000))
         self.turn.soon()  # also between two epochs: requests are held for a moment only
         if self.parts is not None:
+            self._look_for_rival(self.parts)
             self.parts.clients.reassure()
             self._vitals.on_tick(now, self.parts)
         self.live.on_tick()
+
+    def _look_for_rival(self, parts: Parts) -> None:
+        """Clients that know the addresses of two clusters of one name must all get to the same one."""
+        own, clients = parts.driver.participation, parts.clients
+        rival = parts.links.rival(began_empty=not backup_of(own.identity)) if own.takes_part else ""
+        if rival and rival != clients.rival:
+            log.error("this node serves no clients: {rival}", rival=rival)
+        clients.rival, clients.is_draining = rival, bool(rival) or self.is_stopping or self.inputs.is_stopped
 
     def _on_durable(self, write_no: int) -> None:
         self.inputs.on_persisted(write_no)

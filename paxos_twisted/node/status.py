@@ -32,7 +32,7 @@ def not_ready(parts: Parts | None) -> str | None:
         return "the node reads its log"
     driver, links = parts.driver, parts.links
     if parts.clients.is_draining:
-        return "the members change"
+        return parts.clients.rival or "the members change"
     if driver.participation.part is Part.FORGOTTEN:
         return driver.participation.problem()
     rejections = links.rejections()

@@ -74,8 +74,8 @@ class Rejected(msgspec.Struct, array_like=True, tag=104, frozen=True):
     """The handshake failed, and why. The connection is closed behind it."""
 
     reason: Name
-    """One word: version, cluster, application, node, settings, certificate, security, epoch, full, port,
-    frame."""
+    """One word: version, cluster, application, node, settings, certificate, security, epoch, rescue, full,
+    port, frame."""
     text: str
 
 

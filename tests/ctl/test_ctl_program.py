@@ -121,7 +121,7 @@ def test_members_of_two_clusters_are_never_joined(config: Path, monkeypatch: pyt
     statuses = cluster(n1=status(1, members=members), n3=rescued)
     monkeypatch.setattr(member_commands, "all_statuses", lambda apis: statuses)
     done = CliRunner().invoke(main.cli, ["members", "set", "--config", str(config)])
-    assert (done.exit_code, done.stderr.partition(":")[0]) == (1, "two clusters serve clients")
+    assert (done.exit_code, done.stderr.partition(":")[0]) == (1, "two clusters run")
 
 
 @pytest.mark.parametrize(("arrived", "code", "text"), [(0, 4, "do not stop or erase"), (1, 0, "nothing to do")])

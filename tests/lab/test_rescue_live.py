@@ -28,7 +28,7 @@ def test_a_cluster_goes_on_from_one_disk_and_the_old_nodes_cannot_disturb_it(tmp
         at_rest(cluster)
         assert "serves clients" in run("paxosctl", "rescue", 1, env=env).stderr
         cluster.kill_all()
-        shutil.rmtree(tmp_path / "data/2")
+        (tmp_path / "data/2").rename(tmp_path / "found")
         create(tmp_path / "data/2", cluster.config.shared.cluster, TWO)
         cluster.start(TWO)  # a new disk does not help
         cluster.until(lambda: isinstance(cluster.statuses()[TWO], NodeStatus), 60, "node 2 does not answer")
@@ -36,15 +36,24 @@ def test_a_cluster_goes_on_from_one_disk_and_the_old_nodes_cannot_disturb_it(tmp
         told = run("paxosctl", "rescue", 3, text="n\n", env=env)
         assert (told.returncode, f"everything up to slot {last}" in told.stdout) == (1, True), told
         succeed("paxosctl", "rescue", 3, "--yes", env=env)
-        cluster.start()  # the disk of node 1 was not lost after all
-        assert succeed("bankclient", "balance", 17, env=env) == "account 17: balance 100\n"
+        cluster.kill(TWO)
+        (tmp_path / "data/2").rename(tmp_path / "new")
+        (tmp_path / "found").rename(tmp_path / "data/2")
+        cluster.start()  # the disks were not lost after all, and their nodes are a majority
 
-        def refusal() -> str:
-            status = cluster.statuses()[ONE]
-            return status.not_ready if isinstance(status, NodeStatus) else ""
+        def is_refused(node: NodeId) -> bool:
+            one = cluster.statuses()[node]
+            return isinstance(one, NodeStatus) and one.leader > 0 and f"rescued without node {node}" in one.not_ready
 
-        cluster.until(lambda: "was rescued without node 1" in refusal(), 60, "the old node is not refused")
+        cluster.until(lambda: is_refused(ONE) and is_refused(TWO), 60, "the old nodes serve")
+        assert succeed("bankclient", "deposit", 17, 1, env=env) == "account 17: balance 101\n"
+        cluster.kill(TWO)
+        shutil.rmtree(tmp_path / "data/2")
+        (tmp_path / "new").rename(tmp_path / "data/2")
+        cluster.start(TWO)
+        cluster.until(lambda: not is_refused(ONE), 60, "node 1 leads alone")
+        cluster.until(lambda: isinstance(cluster.statuses()[TWO], NodeStatus), 60, "node 2 does not answer")
         succeed("paxosctl", "members", "set", env=env)
         cluster.wait_ready()
         cluster.kill(THREE)
-        assert succeed("bankclient", "withdraw", 17, 30, env=env) == "account 17: balance 70\n"
+        assert succeed("bankclient", "withdraw", 17, 30, env=env) == "account 17: balance 71\n"

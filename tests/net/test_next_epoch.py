@@ -24,7 +24,7 @@ from paxos_twisted.limits import NODES_MAX, REDIAL_MAX_S
 from paxos_twisted.net.arrivals import HOLD_S
 from paxos_twisted.net.peers import KEPT_S, LATER_S, PACE_S
 from paxos_twisted.types import NO_NODE, ClientId, NodeId
-from paxos_twisted.wire.handshake import PeerWelcome
+from paxos_twisted.wire.handshake import PeerWelcome, Rejected
 
 AGAIN = encode(peer_hello(epoch=1))
 DEPOSIT_ONE = encode(Command(ClientId(7), 0, 1, 1, BankOp(DEPOSIT, 1, 1)))
@@ -106,6 +106,39 @@ def test_a_node_that_has_missed_the_seal_hears_of_it_and_of_nothing_else() -> No
     of.say(AGAIN)
     of.say(encode(heartbeat()))
     assert (told, shell.received, of.is_aborted) == ([True], [], True)
+
+
+@pytest.mark.parametrize(
+    ("sender", "epoch", "began_empty", "is_rival"),
+    [
+        pytest.param(4, 1, True, True, id="these nodes may have lost their disks, and have an old file"),
+        pytest.param(4, 1, False, False, id="they were restored"),
+        pytest.param(2, 1, True, False, id="a member is ahead"),
+        pytest.param(4, 0, True, False, id="a learner"),
+    ],
+)
+def test_a_stranger_from_a_later_epoch_is_a_rival_while_it_dials(
+    sender: int, epoch: int, began_empty: bool, is_rival: bool
+) -> None:
+    shell, _, _ = started()
+    shell.accept_peer(NodeId(sender), epoch=epoch)
+    shell.clock.advance(REDIAL_MAX_S)
+    assert ("paxosctl rescue 4" in shell.links.rival(began_empty=began_empty)) == is_rival
+    shell.clock.advance(3 * REDIAL_MAX_S)
+    assert not shell.links.rival(began_empty=began_empty)
+
+
+def test_a_rescued_member_is_a_rival_while_it_runs() -> None:
+    shell, _, _ = started()
+    rejected = local_node(node=THREE, rescue="2026 5f").check_peer(shell.local.hello_to(THREE))
+    assert isinstance(rejected, Rejected)
+    to = shell.sockets.attempts[1].succeed()
+    to.say(encode(rejected))
+    to.lose()
+    shell.clock.advance(REDIAL_MAX_S)
+    assert "was rescued without node 1" in shell.links.rival(began_empty=True)
+    shell.sockets.attempts[-1].fail(OSError())
+    assert not shell.links.rival(began_empty=True)
 
 
 def test_a_stream_that_greets_in_yet_another_epoch_is_rejected() -> None:
