@@ -5,6 +5,7 @@
     DIALLING   connected                      GREETING   say PeerHello; at once on a stream of the epoch before
     DIALLING   no connection                  WAITING    tell REFUSED if refused after a loss
     GREETING   PeerWelcome                    UP         tell UP
+    GREETING   the peer greets, too           UP         tell UP; only on a stream of the epoch before
     GREETING   Rejected, nonsense, timeout    WAITING    log it, once per change
     GREETING   lost                           WAITING    the same
     UP         lost                           WAITING    tell LOST
@@ -102,6 +103,7 @@ class PeerLink:
         self._connector: Connector | None = None
         self._connection: FrameConnection | None = None
         self._stream: FrameConnection | None = None  # the connection, while UP
+        self._is_kept = False  # the connection is of the epoch before, and its welcome has not come
 
     # What the peer links call
 
@@ -156,17 +158,20 @@ class PeerLink:
         if kept is not None and kept.is_open and before.address == self.address:
             before._connection = before._connector = None
             self._connection, kept.role, kept.bytes_out = kept, _Outgoing(self), 0
+            self._is_kept = True
 
     def hurry(self) -> None:
-        """Dial now instead of later: the peer has just dialled us, so it is there."""
+        """Dial now instead of later: the peer has just greeted us, so it is there, and in this epoch."""
         if self.phase is Phase.WAITING:
             self._cancel_timer()
             self._dial()
+        if self._is_kept and self.phase is Phase.GREETING and not self.is_closing:
+            self._come_up()
 
     def stop(self, *, keeps: bool = False) -> None:
         """Stop dialling, and close the stream behind what is written. Nothing is told any more. `keeps`: a stream that
         is up stays open, for the next epoch. No other one may: the answer to an old greeting could still come."""
-        is_kept = keeps and self.is_up
+        is_kept = keeps and self.is_up and not self._is_kept
         self.phase = Phase.STOPPED
         self._stream = None
         self._cancel_timer()
@@ -210,7 +215,8 @@ class PeerLink:
     def on_greeting(self, payload: bytes) -> None:
         """The peer has answered our greeting, or sends what it must not send."""
         assert self._connection is not None
-        if self.phase is not Phase.GREETING:
+        is_due, self._is_kept = self.phase is Phase.GREETING or (self._is_kept and self.is_up), False
+        if not is_due:
             self._give_up("frame", f"node {self.peer} sends on a stream that only we send on")
             return
         try:
@@ -221,7 +227,10 @@ class PeerLink:
         self.reason = greeting.reason if isinstance(greeting, Rejected) else ""
         if isinstance(greeting, Rejected):
             self._reject(greeting.text)
-            return
+        elif not self.is_up:
+            self._come_up()
+
+    def _come_up(self) -> None:
         self._cancel_timer()
         self.phase = Phase.UP
         self.connects += 1
@@ -252,6 +261,7 @@ class PeerLink:
         if self._connection is not None:
             self._bytes_of_past_streams += self._connection.bytes_out
         self._connection = self._connector = self._stream = None
+        self._is_kept = False
         if self.phase is Phase.STOPPED:
             return
         if was_up:

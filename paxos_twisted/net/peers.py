@@ -4,7 +4,8 @@ Data flows only from the one who dialled: messages of one node to another never 
 message is known from the handshake. `PeerLinks` is the `Network` of the driver.
 
 Each epoch has its own `PeerLinks`. A stream between two members that stay goes from one to the next, which saves the
-handshake of TLS: whoever has dialled greets again, and sends nothing more until he is welcomed in that epoch.
+handshake of TLS: whoever has dialled greets again, and sends nothing more until the peer has welcomed or greeted him in
+that epoch.
 
     messages of epoch 4 … │ PeerHello(epoch 5) │ … waits until the peer is in epoch 5, too … │ messages of epoch 5
 """
@@ -329,7 +330,11 @@ class PeerStream:
             except Exception as error:  # whatever a decoder may find to raise: it is the stream's fault, not ours
                 self.hello = self._later_hello(payload)
                 if self.hello is not None:
-                    continue
+                    links.pass_on(self)
+                    if self.connection.role is self:
+                        continue
+                    self.connection.role.on_frames(frames)
+                    return
                 self._fail(f"node {node} sent a frame that is no message: {error}")
                 return
             kind = type(message)
@@ -340,8 +345,6 @@ class PeerStream:
             if links.faults is not None and links.faults.cuts(node, links.local.node, message):
                 continue
             receive(node, message)
-        if self.hello is not None:
-            links.pass_on(self)
 
     def _later_hello(self, payload: bytes) -> PeerHello | None:
         try:

@@ -28,11 +28,13 @@ from paxos_twisted.core.command import Seal, Seat
 from paxos_twisted.core.records import SnapshotPiece, SnapshotTaken
 from paxos_twisted.core.standing import Standing, gone, standing_in
 from paxos_twisted.formats import problem_of
+from paxos_twisted.limits import NODES_MAX
 from paxos_twisted.net.peers import LATER_S
 from paxos_twisted.net.reactor import DelayedCall
 from paxos_twisted.node.assemble import Parts
 from paxos_twisted.node.learner import Learned, Learner, passage_behind
 from paxos_twisted.node.since import Since
+from paxos_twisted.observe import logs
 from paxos_twisted.observe.node_api import (
     TIMEOUT_S,
     LearnerStatus,
@@ -118,6 +120,7 @@ class Epochs(Service):
         """End it."""
         super().stopService()
         self.learner.is_stopped = True
+        logs.put_off(False)
         if self._next is not None and self._next.active():
             self._next.cancel()
         self._end_pauses([learner for learner, _ in self._pauses.values()], 0)
@@ -157,7 +160,7 @@ class Epochs(Service):
         """Let a learner write its state. Not beside a restored backup: the disk keeps only a newer snapshot."""
         if self.learner.has_state and self._node.inputs.driver.snapshots.base == NO_SLOT:
             self.learner.wants_snapshot = True
-            self._look_sooner(0)
+            self._look_anew(0)
 
     @property
     def _has_more_pieces(self) -> bool:
@@ -181,6 +184,8 @@ class Epochs(Service):
             return
         assert self._node.parts is not None
         standing = self._node.parts.driver.participation.standing
+        logs.put_off(True)
+        self._node.reactor.callLater(LATER_S, logs.put_off, False)
         first = first_majority(standing.founders, seal.members)
         self._end_pauses(first, LOOK_S)  # so they write their bridges while this node does
         parts, epoch = self._pause(), Epoch(seal.epoch + 1, seal.members, standing.rescue, seal.leader, first)
@@ -209,6 +214,7 @@ class Epochs(Service):
         if standing.forgotten:  # nobody waits for this node, and it may share its processor with those that stay
             await deferLater(cast(IReactorTime, self._node.reactor), LATER_S)
             parts.links.stop()
+            self._look_anew(LOOK_S * (1 + self._node.node % NODES_MAX / NODES_MAX))  # not all at once
         if (written := cross(driver, standing, formats)) is not None:
             await self._node.go_on(written)
         else:
@@ -275,9 +281,9 @@ class Epochs(Service):
     def on_newer(self) -> None:
         """A peer is in a newer epoch."""
         self._is_told = True
-        self._look_sooner(SOON_S if self._node.inputs.driver.participation.takes_part else 0)
+        self._look_anew(SOON_S if self._node.inputs.driver.participation.takes_part else 0)
 
-    def _look_sooner(self, delay_s: float) -> None:
+    def _look_anew(self, delay_s: float) -> None:
         if self._next is not None and self._next.active():
             self._next.cancel()
             self._look_in(delay_s)
@@ -320,7 +326,7 @@ class Epochs(Service):
 
         def on_saved() -> None:
             self._is_saving = False
-            self._look_sooner(0)
+            self._look_anew(0)
 
         return self._in_thread(self.learner.next_pieces).addCallback(write)
 

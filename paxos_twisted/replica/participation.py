@@ -16,7 +16,7 @@ Why each start has a random word: an older copy that was started and has written
 But it does not remember the starts of the original.
 
 Why nobody waits for notes when an epoch begins: that is no start. The notes of peers that stay go with the node into
-the next log. It still gives each epoch a life, so that a copy from before cannot get there a second time unnoticed.
+the next log, and they stay accepted. It still gives each epoch a life, so that a copy from before cannot get there a second time unnoticed.
 
 Why a copy needs everybody's word: whoever is up may have been away when the original made its last promises. That it is
 a copy shows by the file itself, so no node that restarts where it was has to wait for anybody.
@@ -162,6 +162,8 @@ class Participation:
             self._settle()
         elif goes_on:
             self.part, self.takes_part = Part.MEMBER, True
+            for seen in standing.peers:
+                self._peers[seen.node].accepted = seen.life
         else:
             self._join()
 
@@ -236,8 +238,8 @@ class Participation:
 
     def on_progress(self, node: NodeId, last: int) -> None:
         """A peer's log is durable up to record `last`."""
-        seen = self.seen.get(node)
-        if seen is None or seen.life != self._peers[node].accepted:
+        seen, peer = self.seen.get(node), self._peers[node]
+        if seen is None or seen.life != peer.accepted or not peer.told_last[0]:
             return  # held up: its introduction may be on its way still, and say less
         if last > seen.progress:
             self.seen[node] = msgspec.structs.replace(seen, progress=last)
@@ -371,8 +373,8 @@ class Participation:
         return told.life == peer.accepted and peer.noted <= self._safe
 
     def _has_answered(self, peer: Peer) -> bool:
-        """The peer has accepted this node as it is now."""
-        return peer.told is not None and peer.told.accepted == self._life
+        """The peer has accepted this start of this node."""
+        return peer.told is not None and start_of(peer.told.accepted) == start_of(self._life)
 
     @property
     def _can_speak(self) -> bool:
