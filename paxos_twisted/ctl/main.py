@@ -168,11 +168,11 @@ def _until_another_leads(
 ) -> tuple[dict[NodeId, NodeStatus | NodeError], NodeId]:
     deadline = time.monotonic() + MOVE_S
     while time.monotonic() < deadline:
+        time.sleep(POLL_S)  # first: clients wait for the nodes now
         statuses = all_statuses(apis)
         leading = who_leads(statuses.values())
         if leading is not None and leading != before:
             return statuses, leading
-        time.sleep(POLL_S)
     return fail(f"node {before} was asked to hand over, but no other node leads after {MOVE_S:g} s", EXIT_UNKNOWN)
 
 

@@ -38,6 +38,8 @@ from paxos_twisted.types import NO_NODE, NO_SLOT, NodeId
 
 ASK_AGAIN_S = 2.0
 LOOK_S = 0.2
+SETTLE_S = 0.6
+"""So long after a change the members connect with each other. Questions would slow them down, and their clients."""
 
 
 @click.command(epilog=EXIT_CODES)
@@ -430,7 +432,7 @@ def _change(
             fail(f"the members have changed, but {'; '.join(waiting)}", EXIT_UNKNOWN)
         if now >= deadline:
             fail("; ".join(refusals), EXIT_UNKNOWN)
-        time.sleep(max(LOOK_S, time.monotonic() - looked_s))  # they have other things to do
+        time.sleep(SETTLE_S if asked_s == now else max(LOOK_S, time.monotonic() - looked_s))
 
 
 def _ask(apis: list[NodeApi], order: Any) -> list[str]:

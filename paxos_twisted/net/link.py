@@ -88,6 +88,8 @@ class PeerLink:
         """Why the peer does not let us in, or we do not let it; empty when nothing is wrong."""
         self.reason = ""
         """With which the peer has rejected the last greeting; empty: it has not, or nobody is there any more."""
+        self.redial_max_s = REDIAL_MAX_S
+        """The longest pause between two dials."""
         self.trouble = ""
         """Why there is no connection to the peer; empty when there is one."""
         self._bytes_of_past_streams = 0
@@ -290,7 +292,7 @@ class PeerLink:
         self.phase = Phase.WAITING
         wait_s = 0.0
         if self._attempts:
-            wait_s = min(REDIAL_MAX_S, REDIAL_MIN_S * 2.0 ** min(self._attempts - 1, 10))
+            wait_s = min(self.redial_max_s, REDIAL_MIN_S * 2.0 ** min(self._attempts - 1, 10))
             wait_s *= 0.5 + self._rng.random() / 2  # else nodes that start together dial together for ever
         self._timer = self._connections.clock.callLater(wait_s, self._dial)
 

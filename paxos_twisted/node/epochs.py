@@ -28,8 +28,8 @@ from paxos_twisted.core.command import Seal, Seat
 from paxos_twisted.core.records import SnapshotPiece, SnapshotTaken
 from paxos_twisted.core.standing import Standing, gone, standing_in
 from paxos_twisted.formats import problem_of
-from paxos_twisted.limits import NODES_MAX
-from paxos_twisted.net.peers import LATER_S
+from paxos_twisted.limits import REDIAL_MAX_S
+from paxos_twisted.net.peers import LATER_S, PACE_S
 from paxos_twisted.net.reactor import DelayedCall
 from paxos_twisted.node.assemble import Parts
 from paxos_twisted.node.learner import Learned, Learner, passage_behind
@@ -60,6 +60,9 @@ LOOK_S: Final = 1.0
 
 SOON_S: Final = 0.2
 """A learner asks this often what is new. And a member that hears of a newer epoch gives the seal so long to come."""
+
+APART_S: Final = PACE_S / 2
+"""Learners and leavers get to the next epoch this far apart: they may share their processors with those that serve."""
 
 PATIENCE_S: Final = 10.0
 """For a member that gives its state: it may have much to do, and to begin again costs more."""
@@ -110,6 +113,7 @@ class Epochs(Service):
         self._is_saving = False  # pieces of the learner's snapshot are on their way to the disk
         self._pauses: dict[Deferred[None], tuple[NodeId, DelayedCall]] = {}  # who waits here, and until when
         self._next: DelayedCall | None = None  # None while it looks
+        self._lines: DelayedCall | None = None  # until then those of the log are put off
 
     def startService(self) -> None:
         """Begin to look around."""
@@ -120,7 +124,7 @@ class Epochs(Service):
         """End it."""
         super().stopService()
         self.learner.is_stopped = True
-        logs.put_off(False)
+        self._write_lines()
         if self._next is not None and self._next.active():
             self._next.cancel()
         self._end_pauses([learner for learner, _ in self._pauses.values()], 0)
@@ -133,13 +137,13 @@ class Epochs(Service):
         return pause
 
     def _end_pauses(self, now: Collection[NodeId], others_s: float) -> None:
-        """Those of some learners `now`, and the others after so many seconds."""
-        for pause, (learner, timer) in list(self._pauses.items()):
+        """Those of some learners `now`, and the others after so many seconds, one by one."""
+        for rank, (pause, (learner, timer)) in enumerate(sorted(self._pauses.items(), key=lambda item: item[1][0])):
             timer.cancel()
             if learner in now:
                 self._end(pause)
             else:
-                self._pauses[pause] = learner, self._node.reactor.callLater(others_s, self._end, pause)
+                self._pauses[pause] = learner, self._node.reactor.callLater(others_s + rank * APART_S, self._end, pause)
 
     def _end(self, pause: "Deferred[None]") -> None:
         del self._pauses[pause]
@@ -184,13 +188,19 @@ class Epochs(Service):
             return
         assert self._node.parts is not None
         standing = self._node.parts.driver.participation.standing
+        self._write_lines()
         logs.put_off(True)
-        self._node.reactor.callLater(LATER_S, logs.put_off, False)
+        self._lines = self._node.reactor.callLater(2 * LATER_S, self._write_lines)
         first = first_majority(standing.founders, seal.members)
         self._end_pauses(first, LOOK_S)  # so they write their bridges while this node does
         parts, epoch = self._pause(), Epoch(seal.epoch + 1, seal.members, standing.rescue, seal.leader, first)
         # Clients still get the answers of this turn, and peers its messages.
         self._node.reactor.callLater(0, lambda: self._run(self._pass(parts, seal, epoch)))
+
+    def _write_lines(self) -> None:
+        if self._lines is not None and self._lines.active():
+            self._lines.cancel()
+        logs.put_off(False)
 
     def _pause(self) -> Parts:
         parts = self._node.parts
@@ -211,10 +221,11 @@ class Epochs(Service):
         state.pass_seal(seal)
         self.ended = driver.tail.end(last, state.applied)
         standing = self._leave(parts, epoch)
-        if standing.forgotten:  # nobody waits for this node, and it may share its processor with those that stay
-            await deferLater(cast(IReactorTime, self._node.reactor), LATER_S)
+        if standing.forgotten:  # nobody waits for this node
+            rank = sum(node < driver.node and node not in dict(standing.founders) for node in driver.addresses)
+            await deferLater(cast(IReactorTime, self._node.reactor), LATER_S + rank * APART_S)
             parts.links.stop()
-            self._look_anew(LOOK_S * (1 + self._node.node % NODES_MAX / NODES_MAX))  # not all at once
+            self._look_anew(LOOK_S + rank * SOON_S)
         if (written := cross(driver, standing, formats)) is not None:
             await self._node.go_on(written)
         else:
@@ -301,6 +312,8 @@ class Epochs(Service):
         elif parts.driver.participation.takes_part and not (is_told or parts.links.is_in_other_epoch):
             self._look_in(LOOK_S)
         else:
+            for link in parts.links.links.values():  # a learner is refused, and each handshake costs a member time
+                link.redial_max_s = PATIENCE_S if self.learner.has_state else REDIAL_MAX_S
             participation, tail = parts.driver.participation, parts.driver.tail
             asked = participation.standing, participation.identity, (tail.log, tail.last)
             waits = not (is_told or self._has_more_pieces)

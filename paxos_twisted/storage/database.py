@@ -35,6 +35,7 @@ no row."""
 
 INSERT_ROW = "INSERT INTO log VALUES (?, ?, ?)"
 SET_LAST = "UPDATE log SET last = ? WHERE seq = ?"
+DELETE_ALL_ROWS = "DELETE FROM log"  # SQLite frees the pages without a look at the rows
 DELETE_ROWS = "DELETE FROM log WHERE seq <= ?"
 INSERT_PIECE = "INSERT OR REPLACE INTO pieces VALUES (?, ?, ?, ?)"
 DELETE_PIECE = "DELETE FROM pieces WHERE slot = ? AND idx = ?"

@@ -364,7 +364,9 @@ class SqliteStore:
             execute(database.SET_META, ("bridge", transaction.bridge))
         if transaction.about is not None:
             execute(database.SET_META, ("about", transaction.about))
-        if transaction.delete_rows:
+        if transaction.delete_rows == seq > 0:
+            execute(database.DELETE_ALL_ROWS)
+        elif transaction.delete_rows:
             execute(database.DELETE_ROWS, (transaction.delete_rows,))
         if transaction.delete_pieces:
             connection.executemany(database.DELETE_PIECE, transaction.delete_pieces)

@@ -81,6 +81,30 @@ def test_a_stream_greets_again_and_carries_nothing_until_it_is_welcomed() -> Non
     assert dialled(shell) == [THREE]
 
 
+@pytest.mark.parametrize("answer", [PeerWelcome(NEWEST, TWO), Rejected("settings", "others")])
+def test_a_peer_that_greets_again_is_in_the_epoch_so_nobody_waits_for_its_welcome(answer: Any) -> None:
+    shell, to, of = started()
+    leave(shell)
+    arrive(shell)
+    to.written.clear()
+    of.say(AGAIN, encode(heartbeat(stamp=1)))
+    shell.links.send((TWO,), heartbeat(ME, stamp=2))
+    shell.end_turn()
+    assert (shell.received, to.heard()) == ([(TWO, heartbeat(stamp=1))], [encode(heartbeat(ME, stamp=2))])
+    to.say(encode(answer))
+    assert to.is_aborted == isinstance(answer, Rejected)
+
+
+def test_a_stream_whose_welcome_is_still_to_come_is_not_kept_again() -> None:
+    shell, to, of = started()
+    leave(shell)
+    arrive(shell)
+    of.say(AGAIN)
+    leave(shell)
+    shell.end_turn()
+    assert to.is_half_closed
+
+
 @pytest.mark.parametrize("steps", ["greet leave arrive", "leave greet arrive", "leave arrive greet"])
 def test_no_message_reaches_another_epoch(steps: str) -> None:
     shell, _, of = started()

@@ -175,6 +175,21 @@ def test_the_commands_of_one_turn_make_one_run_one_record_and_one_accept_per_pee
     assert [reply.result.balance for reply in world.replies if isinstance(reply, Answer)] == [10, 20, 30, 40, 50]
 
 
+@pytest.mark.parametrize(("commands", "ms", "runs"), [(1, 0, [2]), (0, 0, []), (0, intake_module.QUIET_MS, [1])])
+def test_a_seal_goes_with_the_next_commands_if_any_come(commands: int, ms: int, runs: list[int]) -> None:
+    cluster, driver, world = lead()
+    driver.on_request(*command(1))
+    cluster.settle()
+    world.records.clear()
+    world.is_stuck, cluster.away, told = True, set(MEMBERS), []
+    driver.seal((), then=lambda: told.append(driver.intake.waiting))
+    cluster.run(ms)
+    for seq in range(commands):
+        driver.on_request(*command(2 + seq))
+    cluster.settle()
+    assert [record.count for record in world.records if isinstance(record, Voted)] == told == runs
+
+
 def test_clients_wait_when_too_many_bytes_are_under_way(monkeypatch: pytest.MonkeyPatch) -> None:
     """… and runs that come back under other bytes, because the window has cut them, are not kept for ever."""
     cluster, driver, _ = lead(alpha=3)

@@ -390,6 +390,17 @@ def test_members_that_stay_speak_in_the_next_epoch_without_a_write() -> None:
     assert [node.writes.last_no for node in town.nodes.values()] == [0, 0, 0]
 
 
+def test_a_member_that_stays_may_speak_after_one_introduction() -> None:
+    town = Town(*MEMBERS)
+    town.cross(*MEMBERS)
+    one, two = (Node(town, node, goes_on=True) for node in (ONE, TWO))
+    for node, other in ((one, TWO), (two, ONE)):
+        node.part.on_link(other, LinkState.UP)
+    assert not one.part.speaks_with(TWO)
+    one.part.on_introduction(next(message for sender, _, message in town.messages if sender is two))
+    assert one.part.speaks_with(TWO)
+
+
 def test_a_start_in_the_next_epoch_is_noted_down_first() -> None:
     town = Town(*MEMBERS)
     town.cross(*MEMBERS, is_disk_stuck=True)
