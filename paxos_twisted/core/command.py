@@ -93,7 +93,7 @@ class Seal(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False, forbid
     epoch: int
     """The epoch that it ends. At any other place it means nothing."""
     members: tuple[Seat, ...]
-    """Those of the next epoch."""
+    """Those of the next epoch. Their order must be kept: primary-backup takes its first view from it."""
     position: Slot
     """Where replicas count their commands, and not alike: the next epoch counts from here on."""
     format: int = NEWEST

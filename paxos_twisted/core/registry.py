@@ -10,7 +10,7 @@ from paxos_twisted.core.epaxos.restore import as_decided
 from paxos_twisted.core.multipaxos.replica import MultiPaxos
 from paxos_twisted.core.primary_backup.replica import PrimaryBackup
 from paxos_twisted.core.records import LogRecord, Reached
-from paxos_twisted.types import Slot
+from paxos_twisted.types import NodeId, Slot
 
 
 class EngineKind(NamedTuple):
@@ -20,7 +20,7 @@ class EngineKind(NamedTuple):
     """Restores an engine: called with the node, all members, the engine's settings, a source of randomness, the records
     that could be read, what is known of those that could not, the slot of the durable snapshot, and the last slot
     whose effect is in the replicated state; then, by keyword, the `application` and the `part` of the engine in the
-    snapshot (`ReplicatedState.engine_part`)."""
+    snapshot (`ReplicatedState.engine_part`), and the members in the order in which the last seal has `named` them."""
     message_type: Any
     """Union of its messages, for the codec."""
     is_ordered: bool = True
@@ -31,20 +31,21 @@ class EngineKind(NamedTuple):
     those that might know better are gone: an answered command may have got its majority unnoticed by this replica."""
 
 
-def _multipaxos(*arguments: Any, application: Application | None = None, part: bytes = b"") -> Engine:
+def _multipaxos(*arguments: Any, **_: Any) -> Engine:
     """It looks at no command, and has nothing of its own in a snapshot."""
-    del application, part
     return MultiPaxos(*arguments)
 
 
-def _primary_backup(*arguments: Any, application: Application | None = None, part: bytes = b"") -> Engine:
-    """It looks at no command, and has nothing of its own in a snapshot."""
-    del application, part
-    return PrimaryBackup(*arguments)
+def _epaxos(*arguments: Any, application: Application, part: bytes = b"", **_: Any) -> Engine:
+    return EPaxos(*arguments, application=application, part=part)
+
+
+def _primary_backup(*arguments: Any, named: Sequence[NodeId] = (), **_: Any) -> Engine:
+    return PrimaryBackup(*arguments, named=named)  # type: ignore[misc]
 
 
 ENGINES: Final = {
     "multipaxos": EngineKind(_multipaxos, MultiPaxos.message_type),
-    "epaxos": EngineKind(EPaxos, EPaxos.message_type, is_ordered=False, as_decided=as_decided),
+    "epaxos": EngineKind(_epaxos, EPaxos.message_type, is_ordered=False, as_decided=as_decided),
     "primary-backup": EngineKind(_primary_backup, PrimaryBackup.message_type),
 }

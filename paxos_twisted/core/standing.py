@@ -59,7 +59,7 @@ class Standing(msgspec.Struct, array_like=True, frozen=True, kw_only=True, tag=1
     epoch: int = 0
     """How often the members have changed."""
     seats: tuple[Seat, ...] = ()
-    """The members since then; empty: those of the configuration."""
+    """The members since then, in the order of the seal; empty: those of the configuration."""
     rescue: Word = ""
     """Date and a random word of the last rescue (`paxosctl rescue`); empty: there was none. Nodes that say something
     else here belong to another cluster, whatever its name."""
@@ -100,7 +100,7 @@ def gone(node: NodeId, epoch: int, seats: tuple[Seat, ...]) -> str:
     """Why a node is no member, or not with the data directory that it has."""
     if any(seat.node == node for seat in seats):
         return f"in epoch {epoch} it is a member with another data directory"
-    return f"in epoch {epoch} the members are {', '.join(str(seat.node) for seat in seats)}"
+    return f"in epoch {epoch} the members are {', '.join(map(str, sorted(seat.node for seat in seats)))}"
 
 
 class Introduction(msgspec.Struct, array_like=True, tag=205, frozen=True, kw_only=True, gc=False):

@@ -121,7 +121,8 @@ def _show(settings: Settings, config: Config, statuses: Statuses) -> NoReturn:
     }
     since_ms = {member.node: _since_ms(member, statuses) for member in newest.members}
     if settings.is_json:
-        print_json({"epoch": newest.epoch, "members": newest.members, "since_ms": since_ms, "learners": learners})
+        by_id = sorted(newest.members, key=lambda member: member.node)
+        print_json({"epoch": newest.epoch, "members": by_id, "since_ms": since_ms, "learners": learners})
         raise SystemExit(EXIT_OK)
     table = Table(box=None, pad_edge=False, header_style="dim")
     for name in ("node", "address", "part", "since", "slots", "up", ""):
@@ -253,7 +254,7 @@ def _set(
     up = [NodeId(member.node) for member in wanted if _is_there(member, statuses)]
     # Who has forgotten something gets the state anew in the next epoch, also if it keeps its data directory.
     shut_out = {node for node in up if _is_shut_out(statuses.get(node), newest)}
-    if wanted == newest.members and not shut_out:
+    if {*wanted} == {*newest.members} and not shut_out:
         _wait_for_majority(settings, config, newest, deadline)
         click.echo("nothing to do: these are the members", err=True)
         return

@@ -189,7 +189,7 @@ def _facts(config: Config, one: NodeId, rest: Rest) -> list[str]:
     if rest.unusable:
         facts.append(f"It has {rest.unusable} later commands, but not all before them: they are lost, too.")
     if state.seal is not None:
-        seats = ", ".join(str(seat.node) for seat in state.seal.members)
+        seats = ", ".join(map(str, sorted(seat.node for seat in state.seal.members)))
         facts.append(f"Its last command gives the cluster to nodes {seats}: if one of them has data, rescue that one.")
     if rest.standing.forgotten:
         facts.append(f"Its data directory is not the newest: {rest.standing.forgotten}.")

@@ -237,7 +237,9 @@ class ClientPort:
     def why_draining(self) -> str:
         """For clients."""
         node = self.local.node
-        return f"node {node} does not serve: {self.rival}" if self.rival else f"node {node} is stopping; ask another node"
+        return (
+            f"node {node} does not serve: {self.rival}" if self.rival else f"node {node} is stopping; ask another node"
+        )
 
     def welcome(self, connection: FrameConnection, hello: ClientHello) -> ClientStream | None:
         """Take a client's connection, or reject it and return None."""
@@ -303,7 +305,7 @@ class ClientPort:
 
     def tell_members(self, seats: Sequence[Seat]) -> None:
         """Let all clients know where the cluster is now, also those that come later."""
-        self._tell(tuple(seat.address for seat in seats))
+        self._tell(tuple(seat.address for seat in sorted(seats, key=lambda seat: seat.node)))
 
     def _tell(self, addresses: tuple[str, ...]) -> None:
         members = Members(addresses, self._revoked())

@@ -101,6 +101,7 @@ def assemble(
         state.applied,
         application=application,
         part=state.engine_part,
+        named=[seat.node for seat in recovered.standing.seats],
     )
     local = LocalNode(
         node=node,

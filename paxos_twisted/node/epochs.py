@@ -245,7 +245,7 @@ class Epochs(Service):
     def _leave(self, parts: Parts, epoch: Epoch) -> Standing:
         """End what belongs to the old epoch. Returns what this node is in the new one."""
         node, participation = self._node.node, parts.driver.participation
-        members = [seat.node for seat in epoch.seats]
+        members = sorted(seat.node for seat in epoch.seats)
         names = ", ".join(map(str, members))
         log.info("epoch {epoch} begins, with the members {members}", epoch=epoch.number, members=names)
         self._node.events.happenings.note("sealed")

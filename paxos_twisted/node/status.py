@@ -122,12 +122,13 @@ def members_page(parts: Parts | None) -> Reply:
     why_not = not_ready(parts)
     if parts is None or why_not is not None:
         return sentence(503, f"not ready: {why_not}")
-    return as_json([msgspec.structs.asdict(seat) for seat in parts.driver.participation.standing.seats])
+    seats = sorted(parts.driver.participation.standing.seats, key=lambda seat: seat.node)
+    return as_json([msgspec.structs.asdict(seat) for seat in seats])
 
 
 def _members(config: Config, driver: Driver) -> list[MemberStatus]:
     standing = driver.participation.standing
-    if standing.seats:  # this node may be none of them any more
+    if standing.seats:  # this node may be none of them any more. Who has missed the seal needs their order
         return [MemberStatus(*msgspec.structs.astuple(seat)) for seat in standing.seats]
     identities = dict(standing.founders)
     return [

@@ -357,21 +357,25 @@ class Driver:
             if self.engine.takes_commands:
                 self.reads.sealed_round = self.engine.round
                 position = Slot(self.state.applied + self.intake.waiting + 1)
-                seal = Seal(self.state.epoch, seats, position, format_no, self._heir(seats))
+                heirs = self._heirs(seats)
+                in_order = sorted(seats, key=lambda seat: [*heirs, seat.node].index(seat.node))
+                seal = Seal(self.state.epoch, tuple(in_order), position, format_no, heirs[0] if heirs else NO_NODE)
                 self.intake.add(msgspec.msgpack.encode(seal), [cast(Entry, seal)])
                 then()
 
+        if self.intake.add_last is not None:  # who has asked first comes first
+            self.intake.propose()
         self.intake.add_last = add
         self.shell.flush_soon()
 
-    def _heir(self, seats: tuple[Seat, ...]) -> NodeId:
-        """Who is to lead the next members: this node, or else one that is there and stays."""
+    def _heirs(self, seats: tuple[Seat, ...]) -> list[NodeId]:
+        """Who may lead the next members, the first one first: this node, and the others that are there and stay."""
         if not self.is_ordered:
-            return NO_NODE
+            return []
         participation = self.participation
         staying = [seat.node for seat in seats if (seat.node, seat.identity) in participation.standing.founders]
-        there = [node for node in self._other_peers if node in staying and participation.speaks_with(node)]
-        return self.node if self.node in staying else max(there, default=NO_NODE)
+        there = [self.node, *filter(participation.speaks_with, reversed(self._other_peers))]
+        return [node for node in there if node in staying]
 
     def change_users(self, change: UserChange, on_done: Callable[[Outcome], object]) -> None:
         """Propose it. `on_done` is told what has become of it when it is applied here; never, if it gets lost."""

@@ -223,7 +223,7 @@ def pages() -> Door:
     while node.ready() is not None:
         assert not node.failure
         reactor.iterate(0.005)
-    node.parts.driver.seal = lambda seats, format_no: (encode(seats), config.with_seats(1, seats).nodes[0])
+    node.parts.driver.seal = lambda seats, *_: (encode(seats), config.with_seats(1, seats).nodes[0])
     let_in(node.parts.clients.users, "all")
 
     def take(data: bytes) -> None:

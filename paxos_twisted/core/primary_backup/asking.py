@@ -3,7 +3,7 @@
 from random import Random
 from typing import TYPE_CHECKING
 
-from paxos_twisted.core.events import CampaignStarted, ViewAsked
+from paxos_twisted.core.events import CampaignStarted, ViewAsked, ViewChanged
 from paxos_twisted.core.primary_backup.messages import Canvass, Support
 from paxos_twisted.core.primary_backup.primary import Primary
 from paxos_twisted.core.primary_backup.succession import Returns, Succession
@@ -38,14 +38,18 @@ class Asking:
         self._electable_from_ms = self.replica.now_ms + pause_ms
 
     def begin_under(self, leader: NodeId) -> None:
-        """The seal has named `leader`: it need not wait for its turn, or ask whether anybody serves."""
-        replica = self.replica
+        """The seal has named `leader`: it serves in the first view, if all of that are there. Nothing is written
+        before: after a restart this node is not told again that it was named, so it serves there once."""
+        replica, view = self.replica, self.replica.view
         if not replica.views.needs_majority:
             return
-        if leader == replica.node:
-            self._want(replica.peers.successors(replica.view))
-        else:
+        if leader != replica.node:
             self.succession.next_ms = replica.now_ms + replica.settings.delay_ms
+        elif (members := replica.peers.successors(view)) == view.members and replica.able:
+            self.outbox.out.events.append(ViewChanged(view.epoch, view.primary, view.queue))
+            replica.serving.open(view)
+        else:
+            self._want(members)
 
     def stop(self) -> None:
         """There is another view, or this node serves no longer: what was asked before does not matter."""

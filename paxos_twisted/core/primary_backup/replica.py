@@ -54,7 +54,8 @@ NOBODY_COUNTS = View(0, ())
 
 
 class PrimaryBackup(LogMember):
-    """One replica. See `paxos_twisted.core.engine.Engine` for the contract, and `MultiPaxos` for the arguments."""
+    """One replica. See `paxos_twisted.core.engine.Engine` for the contract, and `MultiPaxos` for the arguments.
+    `named`: see `first_view`."""
 
     name = "primary-backup"
     message_type: Any = Message
@@ -70,6 +71,7 @@ class PrimaryBackup(LogMember):
         lost: Sequence[Header] = (),
         snapshot: Slot = NO_SLOT,
         applied: Slot = NO_SLOT,
+        named: Sequence[NodeId] = (),
     ) -> None:
         super().__init__(node, members, settings, Outbox())
         restored = restore(entries, lost, snapshot, applied)
@@ -79,7 +81,7 @@ class PrimaryBackup(LogMember):
         self.views: Views
         if settings.mode == "safe":
             inner_rng = Random(rng.getrandbits(64))
-            self.views = VotedViews(node, self.members, settings, inner_rng, self.outbox, restored)
+            self.views = VotedViews(node, self.members, settings, inner_rng, self.outbox, restored, named)
         else:
             self.views = AssumedViews(node, self.members, restored)
         self.nonce = rng.getrandbits(62) or 1
@@ -265,7 +267,7 @@ class PrimaryBackup(LogMember):
         self.settle()
 
     def begin_under(self, leader: NodeId) -> None:
-        """The log is new: `leader` asks for the first view, and the others let it."""
+        """The log is new: `leader` serves in the first view, and the others let it."""
         self.views.begin_under(leader)
         self.asking.begin_under(leader)
         self.settle()

@@ -9,7 +9,7 @@ from paxos_twisted.core.primary_backup.held import Entry
 from paxos_twisted.core.primary_backup.intake import Intake
 from paxos_twisted.core.primary_backup.messages import Ack, Commit, NewView, Resign, Update
 from paxos_twisted.core.primary_backup.primary import Follower, Primary
-from paxos_twisted.core.primary_backup.view import Epoch, View
+from paxos_twisted.core.primary_backup.view import FIRST_EPOCH, Epoch, View
 from paxos_twisted.limits import ALPHA_MAX
 from paxos_twisted.types import NO_SLOT, NodeId, Slot
 
@@ -47,7 +47,7 @@ class Serving:
         return len(self._own_bytes)
 
     def open(self, view: View) -> None:
-        """Become (or stay) primary, in an epoch that this incarnation has asked for.
+        """Become (or stay) primary, in an epoch that this incarnation has asked for, or was named for.
 
         What this node holds above `adu` may have been committed: every slot that was, it holds, because it was a member
         of the view before. So it makes all of it its own, under the new epoch, before anything else.
@@ -270,7 +270,7 @@ class Serving:
             return
         assert primary.view == replica.view == replica.entered
         assert primary.view.primary == replica.node == replica.leader
-        assert primary.view.nonce == replica.nonce
+        assert primary.view.nonce == replica.nonce or primary.view.epoch == FIRST_EPOCH
         assert self.log.good(primary.view.epoch) == primary.end
         assert primary.asked <= primary.joining
         assert all(follower.acked <= primary.end for follower in primary.followers.values())

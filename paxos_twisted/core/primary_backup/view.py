@@ -14,7 +14,8 @@ Epoch = int
 """Numbers views. Of two primaries the one with the higher epoch is right."""
 
 FIRST_EPOCH: Epoch = 1
-"""The epoch of the view that the configuration gives. Nobody serves in it: its primary first opens one of its own."""
+"""The epoch of the view that the configuration or a seal gives. Only a primary that has just applied this seal serves
+in it; any other one first opens a view of its own."""
 
 Members = Annotated[tuple[Annotated[NodeId, Meta(ge=-1, le=NODE_ID_MAX)], ...], Meta(max_length=NODES_MAX)]
 FromOne = Annotated[Epoch, Meta(ge=0, le=2**60)]
@@ -63,9 +64,10 @@ def encode_change(change: ViewChange) -> bytes:
     return _encode(change)
 
 
-def first_view(members: Sequence[NodeId]) -> View:
-    """The view that everybody knows from the configuration: the lowest id is primary, the others follow by id."""
-    return View(FIRST_EPOCH, tuple(sorted(members)))
+def first_view(members: Sequence[NodeId], named: Sequence[NodeId] = ()) -> View:
+    """The view that everybody knows without a vote: the first majority of the members as a seal has `named` them.
+    Without a seal the lowest id is primary, and all others follow by id."""
+    return View(FIRST_EPOCH, tuple(named[: len(named) // 2 + 1] or sorted(members)))
 
 
 class ViewRegister:

@@ -89,7 +89,7 @@ class Views(Protocol):
         ...
 
     def begin_under(self, leader: NodeId) -> None:
-        """The log is new, and `leader` will ask for a view."""
+        """The log is new, and `leader` is the first primary."""
         ...
 
     def resign(self, cause: str) -> None:
@@ -127,6 +127,7 @@ class VotedViews:
         rng: Random,
         outbox: Outbox,
         restored: Restored,
+        named: Sequence[NodeId] = (),
     ) -> None:
         self.node = node
         self.outbox = outbox
@@ -134,7 +135,7 @@ class VotedViews:
         kept = restored.view_kept
         slot = NO_SLOT if kept is None else kept.slot
         self.register = ViewRegister(
-            first_view(members) if kept is None else View(kept.epoch, kept.members, kept.nonce)
+            first_view(members, named) if kept is None else View(kept.epoch, kept.members, kept.nonce)
         )
         inner_settings = ViewSettings(
             **{

@@ -35,7 +35,7 @@ class Membership:
         cluster = self._cluster
         if seal.epoch == self.epoch:
             cluster.note(lambda: f"epoch {seal.epoch + 1} begins: {seal!r}")
-            members = [seat.node for seat in seal.members]
+            members = sorted(seat.node for seat in seal.members)
             after = cluster.subject.invariants(members, cluster.model, cluster.workload.application(), cluster.settings)
             after.go_on(cluster.invariants)
             self.wishes, self._arrived = [], set()

@@ -191,6 +191,7 @@ class SimNode:
             state.applied,
             application=application,
             part=state.engine_part,
+            named=[seat.node for seat in self.seats],
         )
         return state, engine
 
