@@ -84,7 +84,8 @@ def rescue(settings: Settings, node: str, yes: bool) -> None:
     click.echo("\n".join(f"  {step}" for step in steps))
     click.echo(
         "\nOld nodes that are found again can be let in, too. But do not start most of them before step 3: while "
-        f"node {one} is away they would go on as the old cluster.\nThe old log is kept in {kept}. Delete it when you are content."
+        f"node {one} is away they would go on as the old cluster.\n"
+        f"The old log is kept in {kept}. Delete it when you are content."
     )
 
 

@@ -349,9 +349,9 @@ class Driver:
         self.backlog.once_applied(take)
 
     def seal(self, seats: tuple[Seat, ...], format_no: int = NEWEST, then: Callable[[], None] = _nothing) -> None:
-        """Propose that the state goes to other members, or goes on in another format: with the next commands, and
-        `then` say so. Until that is decided, or another node leads, reads wait: this leader may be the last to hear that
-        it leads no more."""
+        """Propose that the state goes to other members, or goes on in another format. The seal goes with the next
+        commands; `then` is called at that moment. Until it is decided, or another node leads, reads wait: this leader
+        may be the last to hear that it leads no more."""
 
         def add() -> None:
             if self.engine.takes_commands:

@@ -16,7 +16,8 @@ Why each start has a random word: an older copy that was started and has written
 But it does not remember the starts of the original.
 
 Why nobody waits for notes when an epoch begins: that is no start. The notes of peers that stay go with the node into
-the next log, and they stay accepted. It still gives each epoch a life, so that a copy from before cannot get there a second time unnoticed.
+the next log, and they stay accepted. It still gives each epoch a life, so that a copy from before cannot get there a
+second time unnoticed.
 
 Why a copy needs everybody's word: whoever is up may have been away when the original made its last promises. That it is
 a copy shows by the file itself, so no node that restarts where it was has to wait for anybody.

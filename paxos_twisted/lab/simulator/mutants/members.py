@@ -1,6 +1,6 @@
 """Ways to change the members, or the version, wrongly."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import msgspec
@@ -9,6 +9,8 @@ from paxos_twisted.core.application import Application
 from paxos_twisted.core.command import Seal, Seat
 from paxos_twisted.core.epaxos import interference
 from paxos_twisted.core.multipaxos.leading import Leading
+from paxos_twisted.core.primary_backup.view import FIRST_EPOCH, first_view
+from paxos_twisted.core.primary_backup.views import VotedViews
 from paxos_twisted.core.replicated import ReplicatedState
 from paxos_twisted.core.standing import Standing, standing_in
 from paxos_twisted.lab.simulator import epochs, membership
@@ -21,7 +23,7 @@ from paxos_twisted.replica.driver import Driver
 from paxos_twisted.storage.directory import FirstState, first_state
 from paxos_twisted.storage.transaction import Planner
 from paxos_twisted.storage.truncation import Prefix
-from paxos_twisted.types import Slot
+from paxos_twisted.types import NodeId, Slot
 
 
 @mutant(
@@ -291,6 +293,30 @@ def _all_skip_phase1(put: Any) -> None:
     put(Leading, "begin_under", lambda self, leader: begin_under(self, self.replica.node))
 
 
+@mutant(
+    "pb-first-view-of-all",
+    "All nodes have the same first view, also those that have missed the seal.",
+    scenario="first-primary-falls",
+    engine="primary-backup",
+)
+def _first_view_of_all(put: Any) -> None:
+    """The seal names the members of the first view. Here a node takes itself for one of them, although it is none."""
+    make = VotedViews.__init__
+
+    def mutated(self: VotedViews, node: NodeId, members: Sequence[NodeId], *more: Any) -> None:
+        make(self, node, members, *more)
+        if self.view.epoch == FIRST_EPOCH and node not in self.view.members:
+            self.register.view = first_view(members)
+
+    put(VotedViews, "__init__", mutated)
+
+
+@mutant(
+    "pb-first-view-again",
+    "The first primary of an epoch needs another view after a restart.",
+    scenario="first-primary-falls",
+    engine="primary-backup",
+)
 @mutant(
     "first-round-again",
     "The first leader of an epoch needs phase 1 after a restart.",

@@ -50,6 +50,28 @@ def primary_dies_acked(stage: Stage) -> None:
     cluster.finish()
 
 
+@scenario(33, "first-primary-falls", "AGR, ONE", engine=PB)
+def first_primary_falls(stage: Stage) -> None:
+    """The primary that a seal names loses power in its first view. A node that has missed the seal comes back."""
+    cluster = stage.make(3)
+    cluster.add_clients(3, PIPELINED)
+    stage.progress(cluster, 10)
+    primary = _whole_view(cluster)
+    away = min(node for node in cluster.ids if node != primary)
+    cluster.kill(away)
+    cluster.operator.set_members(cluster.ids)
+    cluster.run_until(
+        lambda: bool(cluster.membership.seals and evidence(cluster).given), cluster.liveness_ms(), "an update is sent"
+    )
+    cluster.run(stage.rng.choice((0, 100)))
+    cluster.cut_power(primary)
+    cluster.restart(away)
+    cluster.run(stage.rng.choice((0, 1000)))
+    cluster.restart(primary)
+    stage.progress(cluster, 10)
+    cluster.finish()
+
+
 @scenario(70, "primary-dies-sending", "one primary, EQ afterwards", engine=PB)
 def primary_dies_sending(stage: Stage) -> None:
     """The primary dies when one of two backups has its updates."""
