@@ -54,7 +54,7 @@ def _behind_a_seal(put: Any) -> None:
 @mutant(
     "seal-ends-no-run",
     "A seal ends the log also in the middle of commands that were decided together.",
-    scenario="two-operators-multipaxos",
+    scenario="members-change-multipaxos",
     harm="A node applies commands that stand behind the seal. Others stop before them, and have another state.",
 )
 def _seal_ends_no_run(put: Any) -> None:
