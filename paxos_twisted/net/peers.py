@@ -223,8 +223,9 @@ class PeerLinks:
             self._reject(connection, node, rejected)
             if rejected.reason == "epoch":
                 self._hear_of(hello.epoch)
-                if node not in self.local.members and hello.epoch > self.local.epoch:
-                    self._stranger = node, self.connections.clock.seconds() + 3 * REDIAL_MAX_S
+                (known, until_s), now_s = self._stranger, self.connections.clock.seconds()
+                if node not in self.links and hello.epoch > self.local.epoch and (node == known or now_s >= until_s):
+                    self._stranger = node, now_s + 3 * REDIAL_MAX_S
             return None
         self._refusals.pop(node, None)
         old = self.streams.get(node)
@@ -283,12 +284,14 @@ class PeerLinks:
             if link.reason == "rescue":
                 return f"node {node} says: {link.rejection}"
         node, until_s = self._stranger
-        if began_empty and not self.local.epoch and self.connections.clock.seconds() < until_s:
-            return (
-                f"node {node} has data of this cluster that this node lacks. If disks were lost, stop all nodes and "
-                f"type: paxosctl rescue {node}. To begin without that data, stop node {node}"
-            )
-        return ""
+        if not began_empty or self.local.epoch or self.connections.clock.seconds() >= until_s:
+            return ""
+        if self.is_in_other_epoch or 2 * sum(link.is_up for link in self.links.values()) < len(self.links):
+            return ""  # this node has only missed a change
+        return (
+            f"node {node} has data of this cluster that this node lacks. If disks were lost, stop all nodes, empty the "
+            f"new data directories, and type: paxosctl rescue {node}. To begin without that data, stop node {node}"
+        )
 
     def rejections(self) -> list[str]:
         """Sentences for people: which peers reject us, or are rejected by us, and why."""

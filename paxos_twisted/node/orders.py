@@ -116,7 +116,7 @@ class Orders:
         """
         is_stale, is_whole = order.pop("stale", False) is True, order.pop("whole", False) is True
         learner = _learner_of(order)
-        driver = self._running(order).driver
+        driver = self._running(order, is_stale=is_stale).driver
         done: Deferred[Reply] = Deferred()
 
         def take(_: object = None) -> None:
@@ -307,12 +307,14 @@ class Orders:
         driver.engine.resign("asked")
         driver.shell.flush_soon()
 
-    def _running(self, order: dict[str, Any]) -> Parts:
+    def _running(self, order: dict[str, Any], *, is_stale: bool = False) -> Parts:
         if order:
             raise ValueError(f"this order takes no {', '.join(map(repr, sorted(order)))}")
         parts = self._parts()
         if parts is None or self._inputs.is_stopped:
             raise Refusal("the node is not running")
+        if parts.clients.rival and not is_stale:
+            raise Refusal(parts.clients.why_draining)
         return parts
 
 

@@ -47,6 +47,7 @@ def test_a_cluster_goes_on_from_one_disk_and_the_old_nodes_cannot_disturb_it(tmp
 
         cluster.until(lambda: is_refused(ONE) and is_refused(TWO), 60, "the old nodes serve")
         assert succeed("bankclient", "deposit", 17, 1, env=env) == "account 17: balance 101\n"
+        assert "does not serve" in run("paxosctl", "backup", tmp_path / "old.backup", "--node", 1, env=env).stderr
         cluster.kill(TWO)
         shutil.rmtree(tmp_path / "data/2")
         (tmp_path / "new").rename(tmp_path / "data/2")

@@ -147,9 +147,21 @@ def test_a_stranger_from_a_later_epoch_is_a_rival_while_it_dials(
     shell, _, _ = started()
     shell.accept_peer(NodeId(sender), epoch=epoch)
     shell.clock.advance(REDIAL_MAX_S)
+    shell.accept_peer(NodeId(sender + 1), epoch=epoch)  # the advice stays the same
     assert ("paxosctl rescue 4" in shell.links.rival(began_empty=began_empty)) == is_rival
     shell.clock.advance(3 * REDIAL_MAX_S)
     assert not shell.links.rival(began_empty=began_empty)
+
+
+@pytest.mark.parametrize("news", ["it has no majority", "a member is ahead"])
+def test_a_node_that_has_missed_the_first_change_has_no_rival(news: str) -> None:
+    shell, to, _ = started()
+    if news == "it has no majority":
+        to.lose()
+    else:
+        shell.sockets.attempts[1].succeed().say(encode(Rejected("epoch", "the members have changed")))
+    shell.accept_peer(NodeId(4), epoch=1)
+    assert not shell.links.rival(began_empty=True)
 
 
 def test_a_rescued_member_is_a_rival_while_it_runs() -> None:
