@@ -230,9 +230,10 @@ class Archive:
         oldest = time.strftime(NAME, time.gmtime(now_ms / 1000 - self._keep * 86_400))
         kept = max((path.stem for path in logs_in(self._folder) if path.stem <= oldest), default="")
         for name in names_in(self._folder):
-            if name < kept:
-                for kind in (BACKUP, LOG):
-                    (self._folder / f"{name}{kind}").unlink(missing_ok=True)
+            log = self._folder / f"{name}{LOG}"
+            if name < kept and log.exists():  # a backup without a log may be somebody else's
+                log.with_suffix(BACKUP).unlink(missing_ok=True)
+                log.unlink()
 
     def _complain(self, trouble: str) -> None:
         """Say what is wrong, once."""

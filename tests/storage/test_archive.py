@@ -256,6 +256,7 @@ def test_nothing_is_applied_behind_an_upgrade_to_an_unknown_format(tmp_path: Pat
 
 def test_only_its_own_files_are_deleted(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     others = {"web.log", "film.unfinished", "a.backup.unfinished", "1.log", "1.backup", "shop.log", "shop.backup"}
+    others.add("2000-01-01T000000Z.backup")  # of the timer
     for name in (*others, "2001-01-02T000000Z.log", "2001-01-02T000000Z.backup.unfinished"):
         (folder / name).touch()
     writer = archive.Archive(Mock(apis=lambda config: {}), Mock(), folder, keep=1)
