@@ -289,7 +289,8 @@ class Pool:
             return
         if not session.on_reply(connection, reply):
             return
-        if not isinstance(reply, Refused):
+        is_again = self.is_settled and isinstance(reply, Redirect) and reply.address == str(connection.address)
+        if not (is_again or isinstance(reply, Refused)):  # a node names itself when the members have changed
             self._on_word(connection, reply)
         session.pump()  # another node may be in use already
 

@@ -509,14 +509,14 @@ class ClientPort:
                 return
         self._reply(client, reply)
 
-    def give_up(self, text: str) -> None:
-        """No open request will be answered: let all be repeated."""
+    def give_up(self, text: str, at: Seat | None = None) -> None:
+        """No open request will be answered: let all be repeated. `at`: none was applied, and this node takes them."""
         if self.delay is not None:
             self.delay.flush()
         for key, caller in list(self.callers.items()):
             client = ClientId(key ^ self.mask)
             for seq in list(caller.open):
-                self._reply(client, Unknown(client, seq, text))
+                self._reply(client, Redirect(client, seq, at.node, at.address) if at else Unknown(client, seq, text))
 
     def _reply(self, client: int, reply: Reply) -> None:
         caller = self.callers.get(client ^ self.mask)

@@ -253,7 +253,9 @@ class Epochs(Service):
         parts.links.stop(keeps=bool(participation.standing.founders))  # those of a learner would only delay it
         parts.hasher.stop()
         parts.clients.tell_members(epoch.seats)
-        parts.clients.give_up(f"the members have changed at node {node}; repeat the request, with the same seq")
+        heir = node if epoch.leader == NO_NODE else epoch.leader
+        at = next((seat for seat in epoch.seats if seat.node == heir and epoch.first), None)  # it has applied the seal
+        parts.clients.give_up(f"the members have changed at node {node}; repeat the request, with the same seq", at)
         parts.driver.reads.give_up()
         self._is_told = self._is_saving = False
         old = msgspec.structs.replace(participation.standing, rescue=epoch.rescue)

@@ -483,7 +483,9 @@ class Driver:
         """A seal was applied."""
         self.engine.on_tick(self.now_ms)  # with these two the others hear now how far all is decided
         self.engine.resign("sealed")
-        self._carry_out(self.engine.take_output())
+        out = self.engine.take_output()
+        out.returned.clear()  # they are void; the shell tells their clients where to ask again
+        self._carry_out(out)
         self.shell.on_sealed(seal)
 
     def _on_installed(self) -> None:

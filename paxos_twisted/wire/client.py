@@ -52,7 +52,8 @@ class Refused(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False):
 
 
 class Redirect(msgspec.Struct, array_like=True, tag=4, frozen=True, gc=False):
-    """Another node leads. Not applied by us; repeat it there with the same seq. seq 0: said on connecting."""
+    """Another node leads. Not applied by us; repeat it there with the same seq. seq 0: said on connecting. After a
+    change of members it may be the same node."""
 
     client: Key
     seq: int

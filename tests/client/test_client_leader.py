@@ -96,6 +96,14 @@ def test_a_redirect_to_no_address_is_like_no_leader(stage: Stage) -> None:
     assert "nowhere" in stage.pool.moves[-1].text
 
 
+def test_a_node_that_has_served_and_names_itself_is_asked_again(stage: Stage) -> None:
+    first = stage.nodes[0]
+    stage.submit(stage.session_at(first), OP)
+    (command,) = first.hears_requests()
+    first.redirect(command, first)
+    assert (first.hears_requests(), stage.dialled) == ([command], [])
+
+
 def test_retry_after_is_honoured(stage: Stage) -> None:
     stage.submit(stage.pool.session(), OP)
     first, second, third = stage.nodes

@@ -536,6 +536,25 @@ def test_a_disk_that_fails_between_two_epochs_stops_the_node(cluster: Cluster, m
     assert cluster.failures[leader] == "the disk failed: broken"
 
 
+def test_a_command_behind_a_seal_is_asked_for_again_at_the_same_node(cluster: Cluster) -> None:
+    cluster.start(1, 2, 3, first_start=True)
+    cluster.until_ready()
+    client, driver = Client(cluster, cluster.leader), cluster.nodes[cluster.leader].inputs.driver
+    client.next()  # the welcome
+    client.deposit(1)
+    assert client.result().balance == 10
+    founders = driver.participation.standing.founders
+    driver.seal(tuple(Seat(node, driver.addresses[node], "", identity) for node, identity in founders))
+    driver.intake.propose()
+    client.deposit(2)
+    while type(reply := client.next()) is Members:
+        pass
+    assert (type(reply), reply.leader) == (Redirect, driver.node)
+    client.deposit(2)
+    assert client.result().balance == 20
+    client.close()
+
+
 @pytest.fixture
 def threads(reactor: EPollReactor) -> Iterator[None]:
     """A reactor that is turned by hand does not start them."""
