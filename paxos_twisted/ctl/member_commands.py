@@ -185,7 +185,7 @@ def _upgrade(settings: Settings, config: Config, statuses: Statuses, deadline: f
     seen = [status for status in statuses.values() if isinstance(status, NodeStatus)]
     if known > newest.format:
         _take_snapshots({NodeId(member.node): settings.api(config, member) for member in newest.members}, deadline)
-        _change(config, settings, newest, newest.members, newest.members, len(newest.members), deadline, known)
+        _change(config, settings, statuses, newest.members, newest.members, len(newest.members), deadline, known)
     elif not known:
         fail("not all members answer, so nobody can tell which version they run. Nothing was changed", EXIT_UNKNOWN)
     elif max(status.newest_format for status in seen) > known:
@@ -280,7 +280,7 @@ def _set(
         click.echo(f"first the members become {names}: so those with the data stay a majority", err=True)
     try:
         _take_snapshots(there, deadline)
-        _change(config, settings, newest, step, wanted, len(there), deadline, newest.format)
+        _change(config, settings, statuses, step, wanted, len(there), deadline, newest.format)
         if step != wanted:
             _set(settings, config, _look(settings, config, named, deadline), deadline, named, nodes)
     except SystemExit:
@@ -395,7 +395,7 @@ def _is_writing(status: NodeStatus, slot: int) -> bool:
 def _change(
     config: Config,
     settings: Settings,
-    newest: NodeStatus,
+    statuses: Statuses,
     wanted: list[MemberStatus],
     goal: list[MemberStatus],
     up: int,
@@ -404,7 +404,9 @@ def _change(
 ) -> None:
     """Ask for the change, again when a leader has died with it, until the new members that were up are up to date.
     Somebody else may go further meanwhile, towards the same `goal`."""
-    before = [settings.api(config, member) for member in newest.members]  # one that has to go may lead
+    newest = _newest(statuses)
+    busiest = sorted(newest.members, key=lambda member: -_work_of(statuses.get(NodeId(member.node))))
+    before = [settings.api(config, member) for member in busiest]  # one that has to go may lead
     after = {NodeId(member.node): settings.api(config, member) for member in wanted}
     order = {"epoch": newest.epoch, "members": wanted, "format": format_no}
     asked_s, refusals = float("-inf"), list[str]()
@@ -434,6 +436,11 @@ def _change(
         if now >= deadline:
             fail("; ".join(refusals), EXIT_UNKNOWN)
         time.sleep(SETTLE_S if asked_s == now else max(LOOK_S, time.monotonic() - looked_s))
+
+
+def _work_of(status: NodeStatus | NodeError | None) -> int:
+    """The seal had better go with the commands of clients: to the leader, or to whoever has proposed most."""
+    return (status.role == "leader") + sum(status.commits.values()) if isinstance(status, NodeStatus) else 0
 
 
 def _ask(apis: list[NodeApi], order: Any) -> list[str]:
