@@ -71,10 +71,7 @@ class PeerLinks:
         self.local = local
         self.on_newer_epoch: Callable[[], None] = lambda: None
         self._epoch_heard = local.epoch
-        self._stranger = (
-            NO_NODE,
-            0.0,
-        )  # who has greeted from a later epoch and is no member here; until when that counts
+        self._stranger = NO_NODE, 0.0  # who is no member and has greeted from a later epoch; until when that counts
         self._is_stopped = False
         self._next: PeerLinks | None = None  # those of the next epoch
         self._before: tuple[PeerLinks, DelayedCall] | None = None  # those of the last one, and when their streams end
