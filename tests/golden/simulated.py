@@ -65,6 +65,7 @@ def line_of_mutant(name: str) -> str:
     """The first seed under which a mutant is noticed."""
     found = hunt(MUTANTS[name])
     assert found is not None, f"{name} was not noticed in {MUTANTS[name].seeds_max} seeds"
+    assert not any(word in found[1].error for word in ("unexpected keyword", "positional arg")), f"{name} does not fit"
     if scenario := MUTANTS[name].scenario:
         assert not run_scenario(SCENARIOS[scenario], found[0] - 1).error, f"that run fails without {name}, too"
     return f"{name}: {found[0] - 1}"

@@ -28,7 +28,7 @@ from paxos_twisted.types import NO_SLOT
     ],
 )
 def test_a_backup_is_refused(driver: dict[str, Any], is_stale: bool, why: str) -> None:
-    parts = Mock(driver=Mock(**driver))
+    parts = Mock(driver=Mock(**driver), clients=Mock(rival=""))
     orders = Orders(Mock(), Mock(), Mock(is_stopped=False), lambda: parts, Mock(), Mock())
     with pytest.raises(Refusal, match=why):
         orders.backup({"stale": is_stale})

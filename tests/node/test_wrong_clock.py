@@ -33,6 +33,7 @@ def test_certificates_are_taken_back_at_a_date_that_most_nodes_believe(
 ) -> None:
     monkeypatch.setattr(time, "time_ns", lambda: wall_ms * 1_000_000)
     parts, inputs = Mock(date=AgreedTime(lambda: wall_ms, lambda: 0, 3)), Mock(is_stopped=False)
+    parts.clients.rival = ""
     parts.driver.state.application.format = NEWEST
     orders = Orders(Mock(), Clock(), inputs, lambda: parts, Mock(), Mock())
     order = {"kind": "log-out", "name": "operator"}

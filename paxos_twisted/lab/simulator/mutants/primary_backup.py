@@ -97,8 +97,8 @@ def _views_assumed(put: Any) -> None:
 def _serves_after_restart(put: Any) -> None:
     init = PrimaryBackup.__init__
 
-    def mutated(self: PrimaryBackup, *arguments: Any) -> None:
-        init(self, *arguments)
+    def mutated(self: PrimaryBackup, *arguments: Any, **more: Any) -> None:
+        init(self, *arguments, **more)
         self.nonce = int(self.node)
         if self.view.primary == self.node and self.view.nonce == self.nonce:
             self.serving.open(self.view)
