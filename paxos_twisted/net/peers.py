@@ -73,6 +73,7 @@ class PeerLinks:
         self._epoch_heard = local.epoch
         self._stranger = NO_NODE, 0.0  # who is no member and has greeted from a later epoch; until when that counts
         self._is_stopped = False
+        self._rng = rng
         self._next: PeerLinks | None = None  # those of the next epoch
         self._before: tuple[PeerLinks, DelayedCall] | None = None  # those of the last one, and when their streams end
         self.kinds: tuple[type[Any], ...] = get_args(message_type) or (message_type,)
@@ -124,15 +125,17 @@ class PeerLinks:
         detector's `delay_s`."""
         node, clock = self.local.node, self.connections.clock
         pairs = sorted(map(set, combinations(sorted({node, *self.links}), 2)), key=lambda pair: leader not in pair)
-        later = [pair for pair in pairs if not (pair <= set(first) and leader in (NO_NODE, *pair))]
+        later = [pair for pair in pairs if not pair <= set(first)]  # these have to shake hands
+        scale = min(0.6 * delay_s / (LATER_S + PACE_S * max(len(later), 1)), 1)
         for peer, link in self.links.items():
             if peer in before.links:
                 link.take_over(before.links[peer])
             if not is_member:
-                link.start(REDIAL_MAX_S)
+                link.start(REDIAL_MAX_S * (1 + self._rng.random()))
             elif {node, peer} in later:
-                turn = later.index({node, peer}) + 1
-                link.start((LATER_S + PACE_S * turn) * min(0.6 * delay_s / (LATER_S + PACE_S * len(later)), 1))
+                link.start((LATER_S + PACE_S * (later.index({node, peer}) + 1)) * scale)
+            elif leader not in (NO_NODE, node, peer):
+                link.start((LATER_S + PACE_S * self._rng.random()) * scale)
             else:
                 link.start()
         before._next = self

@@ -230,6 +230,16 @@ def test_only_those_who_are_needed_are_dialled_at_once(first: tuple[int, ...], a
     assert len(dialled(shell)) == len(at_once) + 1, "the others one by one"
 
 
+def test_followers_that_stay_connected_take_no_turn_from_new_members() -> None:
+    shell, _, _ = started()
+    leave(shell)
+    arrive(shell, first=(1, 2, 3), leader=3, members=tuple(map(NodeId, range(1, 6))))
+    shell.clock.advance(LATER_S + 2.5 * PACE_S)  # the leader has had two turns
+    assert dialled(shell) == [3]
+    shell.clock.advance(PACE_S)
+    assert dialled(shell) == [3, 4]
+
+
 @pytest.mark.parametrize("delay_s", [0.8, 0.1])
 @pytest.mark.parametrize("first", [(1, 2, 3, 4, 5), (2, 3, 4, 5, 6)])
 def test_all_members_are_dialled_before_one_is_suspected(first: tuple[int, ...], delay_s: float) -> None:
@@ -262,9 +272,9 @@ def test_a_node_that_has_left_lets_the_members_connect_first() -> None:
     shell, _, _ = started()
     leave(shell)
     arrive(shell, is_member=False)
-    shell.clock.advance(REDIAL_MAX_S / 2)
+    shell.clock.advance(REDIAL_MAX_S * 0.9)
     assert not dialled(shell)
-    shell.clock.advance(REDIAL_MAX_S)
+    shell.clock.advance(REDIAL_MAX_S * 1.1)
     assert THREE in dialled(shell)
 
 
