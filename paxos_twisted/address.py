@@ -79,9 +79,10 @@ def _is_host(host: str) -> bool:
 
 def _is_ip(host: str, version: int) -> bool:
     try:
-        return ipaddress.ip_address(host).version == version and "%" not in host
-    except ValueError:
+        socket.inet_pton(socket.AF_INET if version == 4 else socket.AF_INET6, host)
+    except (OSError, ValueError):
         return False
+    return True
 
 
 REFUSED: Final = "connection refused"

@@ -25,9 +25,7 @@ from paxos_twisted.net.greeting import LocalNode
 from paxos_twisted.net.peers import PeerLinks
 from paxos_twisted.net.transport import Sockets
 from paxos_twisted.node.extras import NO_EXTRAS, Extras
-from paxos_twisted.observe.application_metrics import group_of
 from paxos_twisted.observe.applied_log import AppliedLog
-from paxos_twisted.observe.engine_metrics import engine_group
 from paxos_twisted.observe.events import Durations, Events
 from paxos_twisted.observe.metrics import Metrics
 from paxos_twisted.observe.state_hash import StateHasher
@@ -147,12 +145,6 @@ def assemble(
     clients.tell_members(standing.seats)
     state.is_awaited = clients.is_here
     _apply_test_settings(extras, engine, links, recovered)
-    metrics.set_peers(tuple(str(peer) for peer in links.links))
-    del metrics.collector.groups[1:], metrics.collector.before[1:]  # those of the epoch before
-    own = engine_group(engine, metrics.labels)
-    if own is not None:
-        metrics.collector.groups.append(own)
-        metrics.collector.before.append(own.refresh)
     date = AgreedTime(
         lambda: time.time_ns() // 1_000_000, lambda: time.monotonic_ns() // 1_000_000, len(config.members)
     )
@@ -180,9 +172,6 @@ def assemble(
         on_applied=None if extras.applied_log is None else AppliedLog(extras.applied_log).on_applied,
     )
     clients.has_left = lambda: bool(driver.participation.standing.forgotten)
-    group = group_of(application)(metrics.labels, application)
-    metrics.collector.groups.append(group)
-    metrics.collector.before.append(lambda: driver.contain("metrics", group.refresh))
     return Parts(driver, links, clients, StateHasher(connections.clock, state, driver.coverage), date)
 
 

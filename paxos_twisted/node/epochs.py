@@ -188,14 +188,19 @@ class Epochs(Service):
             return
         assert self._node.parts is not None
         standing = self._node.parts.driver.participation.standing
-        self._write_lines()
-        logs.put_off(True)
-        self._lines = self._node.reactor.callLater(2 * LATER_S, self._write_lines)
+        self.put_lines_off()
         first = first_majority(standing.founders, seal.members)
         self._end_pauses(first, LOOK_S)  # so they write their bridges while this node does
         parts, epoch = self._pause(), Epoch(seal.epoch + 1, seal.members, standing.rescue, seal.leader, first)
         # Clients still get the answers of this turn, and peers its messages.
         self._node.reactor.callLater(0, lambda: self._run(self._pass(parts, seal, epoch)))
+        self._node.turn.soon()  # else the node would wait for the next event before it looks at its timers
+
+    def put_lines_off(self) -> None:
+        """Clients wait now: write the lines of the log when they are served again."""
+        if self._lines is None or not self._lines.active():
+            logs.put_off(True)
+            self._lines = self._node.reactor.callLater(2 * LATER_S, self._write_lines)
 
     def _write_lines(self) -> None:
         if self._lines is not None and self._lines.active():

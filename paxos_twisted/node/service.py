@@ -15,7 +15,6 @@ import os
 import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
-from functools import partial
 from typing import Any, Final, cast
 
 from twisted.application.service import MultiService
@@ -179,7 +178,7 @@ class NodeService(MultiService):
         """None: connections are not encrypted."""
         self.registry = new_registry()
         self.metrics = _metrics(config, node, self.registry, operations_of(self.application))
-        self.metrics.collector.before.append(partial(refresh, self))
+        self.metrics.collector.before.append(self._before_scrape)
         self.events = Events(node, self.metrics, time.monotonic, time.time_ns)
         self.inputs = Inputs(lambda doing: self.fail(f"something is wrong in here: {doing}", Failure()))
         self.turn = Turn(reactor)
@@ -320,17 +319,20 @@ class NodeService(MultiService):
             self._attend(parts)
             hold_clients(before._replace(clients=parts.clients), self.inputs)
         self.epochs.on_entered()
+        old, new = before.driver.participation.standing, recovered.standing
+        self.events.await_members(node for node, _ in {*new.founders} - {*old.founders})
         if recovered.snapshot is not None and parts.clients.feeds is not None:
             parts.clients.feeds.on_installed()
         if self.store.is_full:
             self.inputs.on_disk(DiskState.FULL)
         if _has_its_id(parts.driver):
-            is_member, delay_s = not recovered.standing.forgotten, self.config.shared.settings.delay_ms / 1000
+            is_member, delay_s = not new.forgotten, self.config.shared.settings.delay_ms / 1000
             parts.links.take_over(before.links, self.epochs.first, self.epochs.leader, delay_s, is_member=is_member)
         else:
             before.links.stop()
-        old, now_ms = before.driver.participation.standing, int(time.monotonic() * 1000)
-        self.inputs.call(arrive, parts.driver, old, self.epochs.leader, now_ms)
+        self.inputs.call(arrive, parts.driver, old, self.epochs.leader, int(time.monotonic() * 1000), 2 * TICK_MS)
+        if self._tick.running:
+            self._tick.reset()  # that was a tick
         if self._tune:
             self.reactor.callLater(COLLECT_S, gc.collect)
 
@@ -409,6 +411,11 @@ class NodeService(MultiService):
             self.parts.clients.reassure()
             self._vitals.on_tick(now, self.parts)
         self.live.on_tick()
+
+    def _before_scrape(self) -> None:
+        if self.parts is not None:
+            self._vitals.follow(self.parts.driver)
+        refresh(self)
 
     def _look_for_rival(self, parts: Parts) -> None:
         """Clients that know the addresses of two clusters of one name must all get to the same one."""
@@ -561,6 +568,8 @@ class _Shell:
 
     def on_event(self, event: Event) -> None:
         """A past fact."""
+        if getattr(event, "cause", "") == "sealed":
+            self._node.epochs.put_lines_off()
         self._node.events.on_event(event)
 
     def on_sealed(self, seal: Seal) -> None:

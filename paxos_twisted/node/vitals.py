@@ -5,8 +5,10 @@ from typing import Final
 from twisted.logger import Logger
 
 from paxos_twisted.node.assemble import Parts
+from paxos_twisted.observe.application_metrics import group_of
+from paxos_twisted.observe.engine_metrics import engine_group
 from paxos_twisted.observe.metrics import Metrics
-from paxos_twisted.replica.driver import TICK_MS
+from paxos_twisted.replica.driver import TICK_MS, Driver
 
 RTT_EVERY_S: Final = 1.0
 """How often the round-trip times of the peer links, as TCP measures them, are counted."""
@@ -21,9 +23,27 @@ class Vitals:
         self._metrics = metrics
         self._ticked_s = self._rtt_due_s = now_s
         self._has_room = True
+        self._driver: Driver | None = None
+
+    def follow(self, driver: Driver) -> None:
+        """Let the metrics tell of this driver's peers, engine and application. Clients wait while an epoch begins, so
+        this is left to the next tick or scrape."""
+        if driver is self._driver:
+            return
+        self._driver, metrics, application = driver, self._metrics, driver.state.application
+        metrics.set_peers(tuple(str(peer) for peer in sorted(driver.addresses) if peer != driver.node))
+        groups, before = metrics.collector.groups, metrics.collector.before
+        del groups[1:], before[1:]  # those of the epoch before
+        if (own := engine_group(driver.engine, metrics.labels)) is not None:
+            groups.append(own)
+            before.append(own.refresh)
+        group = group_of(application)(metrics.labels, application)
+        groups.append(group)
+        before.append(lambda: driver.contain("metrics", group.refresh))
 
     def on_tick(self, now_s: float, parts: Parts) -> None:
         """Note what is due."""
+        self.follow(parts.driver)
         # Heartbeats leave with ticks: what a tick is late, they are.
         self._metrics.heartbeat_lateness.observe(max(now_s - self._ticked_s - TICK_MS / 1000, 0.0))
         self._ticked_s = now_s

@@ -53,6 +53,12 @@ class Events:
         self._now = now
         self._leader = NO_NODE
         self._phase1_from: float | None = None
+        self._new: set[NodeId] = set()  # members that have never been here
+        self._awaited: set[NodeId] = set()  # those of them for which the engine does not wait
+
+    def await_members(self, new: Iterable[NodeId]) -> None:
+        """An epoch begins. Its engine takes `new` members for dead until they come; that is no news for anybody."""
+        self._new, self._awaited = set(new), set()
 
     def on_started(self) -> None:
         """The node takes part from now on."""
@@ -62,6 +68,7 @@ class Events:
         """The stream to a peer has changed. That it is lost may be the first sign of a crash."""
         log.info("link to node {peer}: {state}", peer=node, state=state.value, event=f"link_{state.value}")
         self.happenings.note(f"link_{state.value}", node)
+        self._new.discard(node)
         if node != self._leader:
             return
         if state is LinkState.LOST and not self.phases.current:
@@ -72,6 +79,12 @@ class Events:
     def on_event(self, event: Event) -> None:
         """Take note of one event."""
         metrics, phases = self._metrics, self.phases
+        if isinstance(event, Suspected) and event.cause == "link" and event.node in self._new:
+            self._awaited.add(event.node)
+            return
+        if isinstance(event, Restored) and event.node in self._awaited:
+            self._awaited.remove(event.node)
+            return
         self.happenings.on_event(event)
         match event:
             case LeaderChanged():

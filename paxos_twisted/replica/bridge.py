@@ -51,10 +51,11 @@ def _write(
     return standing
 
 
-def arrive(driver: Driver, before: Standing, leader: NodeId, now_ms: int) -> None:
+def arrive(driver: Driver, before: Standing, leader: NodeId, now_ms: int, apart_ms: int = 0) -> None:
     """Let the first driver of an epoch begin at once. Nobody waits for new members: they hear of the seal later.
-    `leader`: whom the seal names, if this process has applied it; else NO_NODE."""
-    driver.snapshots.put_off(now_ms + CALM_MS)
+    `leader`: whom the seal names, if this process has applied it; else NO_NODE. `apart_ms`: between the first
+    snapshots of the members."""
+    driver.snapshots.put_off(now_ms + CALM_MS + apart_ms * sum(node < driver.node for node in driver.addresses))
     participation = driver.participation
     if not participation.takes_part:
         return

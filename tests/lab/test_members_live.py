@@ -149,6 +149,10 @@ def test_three_become_five_then_seven_then_three(tmp_path: Path) -> None:
         cluster.until(has_all, 60, "a new node does not answer")
         assert [change("add", 4, 5), change("add", 6, 7)] == [5, 7]
         cluster.wait_ready()
+        events = cluster.apis[ONE].events()
+        since_leaving = events[[one.event for one in events].index("sealed") :]
+        assert not [one for one in since_leaving if (one.event, one.cause) == ("suspected", "link")], "nobody has died"
+        assert 'paxos_peer_up{peer="7"}' in cluster.apis[ONE].metrics()
         cluster.stop(ONE, THREE)
         with pytest.raises(ClusterError, match="of the new members only 2 run and have the data"):
             change("remove", *new)

@@ -11,6 +11,7 @@ from paxos_twisted.core.events import (
     LeaderChanged,
     Phase1Ended,
     Phase1Started,
+    Restored,
     SteppedDown,
     Suspected,
 )
@@ -206,3 +207,15 @@ def test_a_read_at_which_the_application_fails_is_refused_and_counted(node: Node
     for failure in state.failures:
         node.events.on_event(failure)
     assert node.metrics.application_failures["read"] == 1
+
+
+def test_a_new_member_is_not_told_to_be_dead_before_it_has_come(node: Node) -> None:
+    new, say = NodeId(1), node.events.on_event
+    node.events.await_members([new])
+    say(Suspected(new, "link"))
+    node.link(LinkState.UP, new)
+    say(Restored(new, 900))
+    assert [one.event for one in node.events.happenings.since(-1)] == ["leader", "link_up"]
+    say(Suspected(new, "link"))
+    say(Restored(new, 1000))
+    assert (node.metrics.suspicions["1"], node.metrics.restorations["1"]) == (1, 1)
