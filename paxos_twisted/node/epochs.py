@@ -189,6 +189,7 @@ class Epochs(Service):
         assert self._node.parts is not None
         standing = self._node.parts.driver.participation.standing
         self.put_lines_off()
+        self._node.put_tick_off()
         first = first_majority(standing.founders, seal.members)
         self._end_pauses(first, LOOK_S)  # so they write their bridges while this node does
         parts, epoch = self._pause(), Epoch(seal.epoch + 1, seal.members, standing.rescue, seal.leader, first)

@@ -331,8 +331,7 @@ class NodeService(MultiService):
         else:
             before.links.stop()
         self.inputs.call(arrive, parts.driver, old, self.epochs.leader, int(time.monotonic() * 1000), 2 * TICK_MS)
-        if self._tick.running:
-            self._tick.reset()  # that was a tick
+        self.put_tick_off()
         if self._tune:
             self.reactor.callLater(COLLECT_S, gc.collect)
 
@@ -401,6 +400,11 @@ class NodeService(MultiService):
         assert self.parts is not None
         self.store.hand_over()
         self.parts.clients.take_in()
+
+    def put_tick_off(self) -> None:
+        """The engine has just been told the time, and clients wait for other work."""
+        if self._tick.running:
+            self._tick.reset()
 
     def _on_tick(self) -> None:
         now = time.monotonic()
