@@ -102,6 +102,8 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
             check=False,
         )
         assert done.returncode == code, f"{' '.join(words)}: {done.returncode}\n{done.stdout[-6000:]}\n{done.stderr}"
+        for verdict in re.findall(r"\d+ commands answered, none failed; [a-z ]+ \d+ ms", " ".join(done.stdout.split())):
+            print(f"under load: {words[3]}: {verdict}")
         return done.stdout
 
     run("./paxoslab", "down")

@@ -38,8 +38,8 @@ class Asking:
         self._electable_from_ms = self.replica.now_ms + pause_ms
 
     def begin_under(self, leader: NodeId) -> None:
-        """The seal has named `leader`: it serves in the first view, if all of that are there. Nothing is written
-        before: after a restart this node is not told again that it was named, so it serves there once."""
+        """The seal has named `leader`. It serves in the first view if all its backups are connected. It need not
+        write anything first: nobody names it again after a restart, so it serves there only once."""
         replica, view = self.replica, self.replica.view
         if not replica.views.needs_majority:
             return
