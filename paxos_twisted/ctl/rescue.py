@@ -22,10 +22,9 @@ from paxos_twisted.core.standing import Standing
 from paxos_twisted.ctl.command_line import Settings, chosen, fail, print_json, with_settings
 from paxos_twisted.observe.node_api import NodeStatus, all_statuses
 from paxos_twisted.storage.directory import DATABASE, Lock, enter_epoch, first_state, standing_of
-from paxos_twisted.storage.errors import RotError, StoreError
+from paxos_twisted.storage.errors import StoreError
 from paxos_twisted.storage.examine import check_terms, examine, open_log
 from paxos_twisted.storage.recovery import Recovered
-from paxos_twisted.storage.seal import Seal
 from paxos_twisted.types import NO_SLOT, NodeId
 
 
@@ -125,7 +124,6 @@ def read_rest(config: Config, one: NodeId, path: Path) -> Rest:
     try:
         with contextlib.closing(open_log(path)) as connection:  # closing it copies the write-ahead file into the log
             seal, recovered, terms = examine(path, connection, config.shared.cluster, one)
-            stored_ms = _stored_ms(connection, seal) or recovered.last.date_ms
         check_terms(path, terms or {}, config.shared.terms)
     finally:
         lock.release()
@@ -134,19 +132,7 @@ def read_rest(config: Config, one: NodeId, path: Path) -> Rest:
     state, unusable = _settled(config, one, recovered, seal.about.format)
     if state.applied == NO_SLOT:
         fail(f"node {one} has no data: there is nothing to rescue")
-    return Rest(state, recovered.standing, stored_ms, unusable, recovered.findings)
-
-
-def _stored_ms(connection: sqlite3.Connection, seal: Seal) -> int:
-    """When the last command was stored. What a node writes when it looks for others has no commands."""
-    date_ms = 0
-    for seq, row, last in connection.execute("SELECT seq, row, last FROM log ORDER BY seq DESC"):
-        with contextlib.suppress(RotError):
-            if last is not None:  # of the whole transaction, in its last row
-                date_ms = seal.unseal_last(last).date_ms
-            if size_of_values(seal.unseal(row, seq)[1]):
-                return date_ms
-    return 0
+    return Rest(state, recovered.standing, recovered.last.date_ms, unusable, recovered.findings)
 
 
 def _settled(config: Config, one: NodeId, recovered: Recovered, format_no: int) -> tuple[ReplicatedState, int]:

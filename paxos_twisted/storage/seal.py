@@ -36,7 +36,7 @@ class Last(msgspec.Struct, array_like=True, frozen=True, gc=False):
     snapshot: Slot = NO_SLOT
     """Slot of the durable snapshot. No slot above it has been truncated."""
     date_ms: int = 0
-    """When it was written, since 1970, by the clock of the node. Only people want to know."""
+    """When the last command was stored, or else the first write. Since 1970, by the clock of the node; for a rescue."""
 
     @property
     def first(self) -> int:

@@ -6,7 +6,15 @@ Numbering, sealing and truncation are decided here; SQLite only sees the result.
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple, get_args
 
-from paxos_twisted.core.records import Bridge, LogRecord, Record, SnapshotPiece, SnapshotTaken, Truncated
+from paxos_twisted.core.records import (
+    Bridge,
+    LogRecord,
+    Record,
+    SnapshotPiece,
+    SnapshotTaken,
+    Truncated,
+    size_of_values,
+)
 from paxos_twisted.core.standing import Standing
 from paxos_twisted.storage.recovery import Recovered
 from paxos_twisted.storage.seal import Last, Seal, seal_about
@@ -84,6 +92,7 @@ class Planner:
         self._lowest = max(self.snapshot + (recovered.snapshot_lost is None), recovered.floor)
         self._begins = recovered.standing.begins
         self._header = recovered.last.header
+        self._date_ms = recovered.last.date_ms
         self._prefix = recovered.prefix
         self._pieces: dict[Slot, set[int]] = {}  # of the durable snapshot and of those in the making
         for slot, index in old_pieces:
@@ -110,6 +119,8 @@ class Planner:
                     append(seq, header, len(row))
                     rows.append((seq, row))
                     transaction.size += len(row)
+                    if size_of_values(record):
+                        self._date_ms = date_ms
                 elif type(record) is SnapshotPiece:
                     self._add_piece(transaction, record)
                 elif type(record) is SnapshotTaken:
@@ -133,7 +144,9 @@ class Planner:
             piece = next(iter(self._leftovers))
             del self._leftovers[piece]
             transaction.delete_pieces.append(piece)
-        transaction.last = self.seal.seal_last(Last(seq, header, seq - self._prefix.deleted, self.snapshot, date_ms))
+        self._date_ms = self._date_ms or date_ms
+        last = Last(seq, header, seq - self._prefix.deleted, self.snapshot, self._date_ms)
+        transaction.last = self.seal.seal_last(last)
         return transaction
 
     def _add_piece(self, transaction: Transaction, piece: SnapshotPiece) -> None:

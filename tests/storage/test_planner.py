@@ -4,6 +4,7 @@ import pytest
 from stores import PIECES, snapshot, taken, voted
 
 from paxos_twisted.core.records import Header, Promised, Record, SnapshotPiece, Truncated
+from paxos_twisted.core.standing import Standing
 from paxos_twisted.storage.recovery import Recovered, Stored, recover
 from paxos_twisted.storage.seal import Last, Seal
 from paxos_twisted.storage.transaction import Planner, Transaction, Write
@@ -37,6 +38,13 @@ def test_records_get_consecutive_numbers_and_the_header_of_the_one_before() -> N
     assert SEAL.unseal(row2[1], 2) == (voted(0).header, Promised(4002))
     assert SEAL.unseal(row3[1], 3) == (Header(rnd=4002), voted(10))
     assert SEAL.unseal_last(second.last) == Last(3, voted(10).header, 3)
+
+
+def test_only_commands_move_the_date_that_a_rescue_tells() -> None:
+    a_planner = Planner(SEAL, recovered(Last(date_ms=1)), [])
+    writes: list[list[Record]] = [[Standing()], [voted(0)], [Promised(4002)], [*snapshot(5)], [voted(10)]]
+    planned = [a_planner.plan([Write(1, records, 0)], date_ms) for date_ms, records in enumerate(writes, 2)]
+    assert [SEAL.unseal_last(one.last).date_ms for one in planned] == [1, 3, 3, 3, 6]
 
 
 def test_a_truncation_beyond_the_snapshot_is_our_error() -> None:
