@@ -91,13 +91,15 @@ def _look(settings: Settings, config: Config, named: Collection[int] = (), deadl
             time.sleep(LOOK_S)
 
     statuses = ask(settings.apis(config))
-    written = {node.id: str(node.http) for node in config.nodes}
-    elsewhere = {
-        NodeId(one.node): settings.api(config, one)
+    asked = {(node.id, str(node.http)) for node in config.nodes}
+    while elsewhere := [  # these may know of yet newer members
+        one
         for one in _newest(statuses).members
-        if one.http and one.http != written.get(NodeId(one.node)) and not (one.node in named and one.node in written)
-    }
-    return {**statuses, **ask(elsewhere)} if elsewhere else statuses
+        if one.http and (one.node, one.http) not in asked and not (one.node in named and one.node in config.members)
+    ]:
+        asked |= {(NodeId(one.node), one.http) for one in elsewhere}
+        statuses = {**statuses, **ask({NodeId(one.node): settings.api(config, one) for one in elsewhere})}
+    return statuses
 
 
 def _usable(status: NodeStatus | NodeError, config: Config) -> NodeStatus | NodeError:
@@ -111,7 +113,7 @@ def _newest(statuses: Statuses) -> NodeStatus:
     seen = [status for status in statuses.values() if isinstance(status, NodeStatus) and status.members]
     if not seen:
         fail("no node answers: " + "; ".join(f"node {node}: {seen}" for node, seen in statuses.items()), EXIT_UNKNOWN)
-    return max(seen, key=lambda status: (status.epoch, status.applied))
+    return max(seen, key=lambda status: (status.epoch, status.applied, any(one.identity for one in status.members)))
 
 
 def _show(settings: Settings, config: Config, statuses: Statuses) -> NoReturn:
@@ -260,6 +262,14 @@ def _set(
         return
     able = set(up) - shut_out
     staying = [member.node for member in wanted if member.node in able and known.get(member.node) == member.identity]
+    with_data = [one.node for one in newest.members if _is_there(one, statuses)]
+    others = [node for node in up if known.get(node) and node not in with_data]
+    if len(others) > len(known) // 2 and not serving:
+        fail(
+            f"nodes {', '.join(map(str, others))} have other data directories than before, so no majority can let them "
+            "in. If their disks are lost for good, stop the node that has data, and type there: paxosctl rescue "
+            f"{with_data[0] if with_data else 'NODE'}. Nothing was changed"
+        )
     if len(staying) < min(len(wanted) // 2 + 1, len(newest.members)):
         fail(
             f"of the new members only {', '.join(map(str, staying)) or 'none'} run and have the data: if one of them "

@@ -105,6 +105,23 @@ def test_an_old_file_moves_nobody_back_and_hides_nobody(nodes: Nodes) -> None:
     assert nodes.orders == [staying]
 
 
+def test_members_are_followed_through_several_changes(nodes: Nodes) -> None:
+    nodes.at[member(1).http] = status(1, ready=False, epoch=1, members=[member(2), member(3), member(4)])
+    for node in 4, 5, 6:
+        members = [member(4), member(5), member(6)]
+        nodes.at[member(node).http] = status(node, epoch=3, identity=f"disk {node}", members=members)
+    assert nodes.type("members").stdout.count("follower") == 3
+
+
+def test_two_lost_disks_of_three_need_a_rescue(nodes: Nodes) -> None:
+    members = [member(1), member(2), member(3)]
+    nodes.at[member(3).http] = status(3, -1, ready=False, leader=-1, identity="disk 3", members=members)
+    for node in 1, 2:
+        unknown = [replace(one, identity="") for one in members]
+        nodes.at[member(node).http] = status(node, -1, ready=False, leader=-1, identity="empty", members=unknown)
+    assert "type there: paxosctl rescue 3. Nothing was changed" in nodes.change("set").stderr
+
+
 @pytest.mark.parametrize(
     ("wrong", "why"),
     [
