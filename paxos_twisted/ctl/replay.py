@@ -7,6 +7,7 @@ import contextlib
 import gzip
 import time
 import zlib
+from collections import deque
 from collections.abc import Iterator
 from datetime import datetime
 from itertools import zip_longest
@@ -120,6 +121,11 @@ def read_archive(folder: Path, until: Point | None) -> Found:
     path = begun[-1]
     if until is not None and (slot := until.slot) is not None:  # a later log may count from an earlier slot on
         path = next((one for one in begun[::-1] if any(read.passage.end[1] >= slot for read in passages(one))), path)
+        for before in begun[: begun.index(path)][-1:]:
+            log, last = deque(passages(before), maxlen=1)[0].passage.end
+            if last >= slot > dict(logs)[path].passage.slot and log != dict(logs)[path].passage.log:
+                other = f"{before.name} has another slot {slot}, as after a rescue. To get that, give --until a date"
+                click.echo(f"slot {slot} is taken from {path.name}; {other}", err=True)
     again = Replay(read_backup(path.with_suffix(BACKUP)))
     is_there = again.go_on(path, until)
     if until is None:  # else the point was reached, or that is told

@@ -322,3 +322,17 @@ def test_slots_are_found_although_a_rescued_cluster_counts_from_an_earlier_one(
     assert paid(folder, Point(Slot(37))) == 38
     assert paid(folder) == 3
     assert "is missing: after slot 39; it goes on after slot 2" in capsys.readouterr().out
+
+
+def test_a_slot_that_is_there_before_and_after_a_rescue_is_told(
+    folder: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    paid(folder, Point(Slot(19)))
+    assert not capsys.readouterr().err
+    node = Node(disk="rescued")
+    node.decide(36)
+    log = node.back_up(folder)
+    node.decide(2)
+    node.write(log)
+    paid(folder, Point(Slot(37)))
+    assert f"{LAST}.log has another slot 37" in capsys.readouterr().err
