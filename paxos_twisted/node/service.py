@@ -414,6 +414,7 @@ class NodeService(MultiService):
             self._look_for_rival(self.parts)
             self.parts.clients.reassure()
             self._vitals.on_tick(now, self.parts)
+        self.events.on_tick()
         self.live.on_tick()
 
     def _before_scrape(self) -> None:

@@ -33,6 +33,9 @@ from paxos_twisted.observe.metrics import Metrics
 from paxos_twisted.observe.phases import DETECT, ELECT, FILL, FIRST_COMMIT, PHASE1, Phases
 from paxos_twisted.types import NO_NODE, NodeId
 
+AWAITED_MS = 2000
+"""By then new members have connected."""
+
 log = Logger()
 
 
@@ -55,10 +58,19 @@ class Events:
         self._phase1_from: float | None = None
         self._new: set[NodeId] = set()  # members that have never been here
         self._awaited: set[NodeId] = set()  # those of them for which the engine does not wait
+        self._awaited_until = 0.0
 
     def await_members(self, new: Iterable[NodeId]) -> None:
-        """An epoch begins. Its engine takes `new` members for dead until they come; that is no news for anybody."""
-        self._new, self._awaited = set(new), set()
+        """An epoch begins. Its engine takes `new` members for dead until they come. That is told only if they do not
+        come in time."""
+        self._new, self._awaited, self._awaited_until = set(new), set(), self._now() + AWAITED_MS / 1000
+
+    def on_tick(self) -> None:
+        """Time passes."""
+        if self._awaited and self._now() >= self._awaited_until:
+            late, self._awaited = sorted(self._awaited), set()
+            for node in late:
+                self.on_event(Suspected(node, "timeout", AWAITED_MS))
 
     def on_started(self) -> None:
         """The node takes part from now on."""

@@ -18,7 +18,7 @@ from paxos_twisted.core.events import (
 from paxos_twisted.core.replicated import ReplicatedState
 from paxos_twisted.core.sessions import FAILED
 from paxos_twisted.limits import HAPPENINGS_KEPT
-from paxos_twisted.observe.events import Durations, Events
+from paxos_twisted.observe.events import AWAITED_MS, Durations, Events
 from paxos_twisted.observe.families import Labels
 from paxos_twisted.observe.metrics import Metrics
 from paxos_twisted.types import NO_NODE, NodeId, Round
@@ -219,3 +219,11 @@ def test_a_new_member_is_not_told_to_be_dead_before_it_has_come(node: Node) -> N
     say(Suspected(new, "link"))
     say(Restored(new, 1000))
     assert (node.metrics.suspicions["1"], node.metrics.restorations["1"]) == (1, 1)
+
+
+def test_a_new_member_that_never_comes_is_suspected_once(node: Node) -> None:
+    node.events.await_members([NodeId(1)])
+    node.events.on_event(Suspected(NodeId(1), "link"))
+    for ms, count in (AWAITED_MS - 1, 0), (AWAITED_MS, 1), (2 * AWAITED_MS, 1):
+        node.at(ms).events.on_tick()
+        assert node.metrics.suspicions["1"] == count
