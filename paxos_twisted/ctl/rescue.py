@@ -34,7 +34,7 @@ class Rest(NamedTuple):
     state: ReplicatedState
     standing: Standing
     stored_ms: int
-    """When it stored the last command, since 1970, by its own clock."""
+    """When it stored the last command, since 1970, by its own clock; 0: it has only got a whole state."""
     unusable: int
     """Later commands that it has, too, but not all before them."""
     findings: list[str]
@@ -167,9 +167,10 @@ def _facts(config: Config, one: NodeId, rest: Rest) -> list[str]:
     state = rest.state
     members = ", ".join(map(str, config.members))
     when = time.strftime("%Y-%m-%d at %H:%M:%S", time.localtime(rest.stored_ms / 1000))
+    last = f"It stored the last command on {when}" if rest.stored_ms else "It got that as a whole, and no command since"
     facts = [
         f"Cluster {config.shared.cluster}, epoch {state.epoch}, nodes {members}.",
-        f"Node {one} has everything up to slot {state.applied}. It stored the last command on {when}.",
+        f"Node {one} has everything up to slot {state.applied}. {last}.",
         "Lost: what clients were answered after that, and perhaps single answers of the second before.",
         "If the node was behind the others at that time, more is lost.",
     ]

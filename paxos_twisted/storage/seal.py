@@ -36,7 +36,7 @@ class Last(msgspec.Struct, array_like=True, frozen=True, gc=False):
     snapshot: Slot = NO_SLOT
     """Slot of the durable snapshot. No slot above it has been truncated."""
     date_ms: int = 0
-    """When the last command was stored, or else the first write. Since 1970, by the clock of the node; for a rescue."""
+    """When the last command was stored, since 1970, by the clock of the node; 0: none was. A rescue tells it."""
 
     @property
     def first(self) -> int:

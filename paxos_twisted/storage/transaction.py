@@ -144,7 +144,6 @@ class Planner:
             piece = next(iter(self._leftovers))
             del self._leftovers[piece]
             transaction.delete_pieces.append(piece)
-        self._date_ms = self._date_ms or date_ms
         last = Last(seq, header, seq - self._prefix.deleted, self.snapshot, self._date_ms)
         transaction.last = self.seal.seal_last(last)
         return transaction

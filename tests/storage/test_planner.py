@@ -40,11 +40,12 @@ def test_records_get_consecutive_numbers_and_the_header_of_the_one_before() -> N
     assert SEAL.unseal_last(second.last) == Last(3, voted(10).header, 3)
 
 
-def test_only_commands_move_the_date_that_a_rescue_tells() -> None:
-    a_planner = Planner(SEAL, recovered(Last(date_ms=1)), [])
+@pytest.mark.parametrize("before", [0, 1])
+def test_only_commands_move_the_date_that_a_rescue_tells(before: int) -> None:
+    a_planner = Planner(SEAL, recovered(Last(date_ms=before)), [])
     writes: list[list[Record]] = [[Standing()], [voted(0)], [Promised(4002)], [*snapshot(5)], [voted(10)]]
     planned = [a_planner.plan([Write(1, records, 0)], date_ms) for date_ms, records in enumerate(writes, 2)]
-    assert [SEAL.unseal_last(one.last).date_ms for one in planned] == [1, 3, 3, 3, 6]
+    assert [SEAL.unseal_last(one.last).date_ms for one in planned] == [before, 3, 3, 3, 6]
 
 
 def test_a_truncation_beyond_the_snapshot_is_our_error() -> None:
