@@ -37,6 +37,11 @@ def test_the_demo_for_programs(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
+def test_a_fault_that_the_world_lacks_is_no_violation(tmp_path: Path) -> None:
+    done = run("paxoscluster", "soak", "--world", "simulated", "--kind", "cut power", "--dir", tmp_path / "soak")
+    assert (done.returncode, "the simulator knows no fault" in done.stdout) == (4, True), done
+
+
 @pytest.mark.long
 def test_a_short_soak_finds_nothing(tmp_path: Path) -> None:
     words = ("--rounds", 8, "--seed", 51, "--overlap", 0, "--dir", tmp_path / "soak", "--output", "json")

@@ -4,9 +4,11 @@ random order, under load, and after every few rounds comes the proof of innocenc
 from collections.abc import Sequence
 from typing import Final
 
+from paxos_twisted.lab.faults import Fault, harm
 from paxos_twisted.lab.local.mishaps import Mishaps
 from paxos_twisted.lab.local.world import Processes
 from paxos_twisted.lab.play import Play
+from paxos_twisted.lab.world import ClusterError
 
 CONFIG: Final = "snapshot_every: 1000\n"
 """Often, so that snapshots, truncation and state transfer are under fire too."""
@@ -26,6 +28,9 @@ async def soak(
     """Harm the cluster `rounds` times, or until `seconds` are over, and prove after each `window` of them that nothing
     was lost, doubled or out of order; now and then also that a backup is good. `kinds`: only these faults. `overlap`:
     the share of changes, upgrades and backups into which a second fault falls, with processes of this machine."""
+    for kind in kinds:
+        if why := play.world.cannot(Fault(harm(play.world.config.shared.engine, kind).kind, ())):
+            raise ClusterError(f"{kind}: {why}")
     mishaps = Mishaps(overlap, int(play.run.facts["seed"]))
     if isinstance(play.world, Processes):
         play.world.mishaps = mishaps
