@@ -91,6 +91,8 @@ def read_lines(file: Path, config: Config) -> Found:
                 rows[key] = row
     except OSError as error:
         disk_failed(error, file)
+    if not any(map(len, tables.values())):
+        click.echo(f"{file} has no lines: the state is empty", err=True)
     if isinstance(application, ChecksRows):
         for table, key, why in application.wrong_rows():
             fail(f"{file}, table {table.name}, key {msgspec.json.encode(key).decode()}: {why}")

@@ -159,6 +159,8 @@ def _show(settings: Settings, config: Config, statuses: Statuses) -> NoReturn:
     size = len(newest.members)
     console.print(f"epoch {newest.epoch}: {size} member{'s' * (size > 1)}, {may_fail} of them may fail\n")
     console.print(table)
+    if newest.epoch and not any(_is_there(member, statuses) for member in newest.members):
+        console.print("\nNone of these members answers. They may have changed since: try a newer configuration.")
     known = _format_of_all(newest, statuses)
     if known > newest.format:
         console.print(f"\nAll of them know what is new in format {known}. To use it, type: paxosctl members upgrade")

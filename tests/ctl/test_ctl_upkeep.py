@@ -107,6 +107,7 @@ def test_an_old_file_moves_nobody_back_and_hides_nobody(nodes: Nodes) -> None:
 
 def test_members_are_followed_through_several_changes(nodes: Nodes) -> None:
     nodes.at[member(1).http] = status(1, ready=False, epoch=1, members=[member(2), member(3), member(4)])
+    assert "They may have changed since" in nodes.type("members").stdout
     for node in 4, 5, 6:
         members = [member(4), member(5), member(6)]
         nodes.at[member(node).http] = status(node, epoch=3, identity=f"disk {node}", members=members)

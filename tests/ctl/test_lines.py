@@ -52,6 +52,13 @@ def test_every_row_comes_back(tmp_path: Path, name: str) -> None:
     assert rows(again) == rows(state)
 
 
+def test_an_empty_file_is_told(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (tmp_path / "cluster.yml").write_text(CONFIG.format("bank"))
+    (tmp_path / "all.jsonl").touch()
+    read_lines(tmp_path / "all.jsonl", load(tmp_path / "cluster.yml"))
+    assert "has no lines" in capsys.readouterr().err
+
+
 @pytest.mark.parametrize(
     ("line", "sentence"),
     [
