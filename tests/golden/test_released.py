@@ -23,7 +23,8 @@ from paxos_twisted.node.assemble import message_type
 def released(request: pytest.FixtureRequest, tmp_path: Path) -> Config:
     """An archive, unpacked into `tmp_path`."""
     with tarfile.open(request.param) as packed:
-        packed.extractall(tmp_path, filter="data")
+        packed.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12's Python has no filters
+        packed.extractall(tmp_path)
     return load(tmp_path / "cluster.yml")
 
 
