@@ -1,6 +1,6 @@
 """One load, all systems running at once, in short turns: how our figures compare with those of the same moment.
 
-    python -m benchmarks.paired [--systems ours,etcd,zookeeper] [--connections 1] [--outstanding 1] [--turns 40]
+    python -m benchmarks.paired [--systems ours,etcd,zookeeper] [--connections 1] [--reads 0] [--turns 40]
 
 `benchmarks.versus` gives each system the machine for itself. What the machine does meanwhile then decides a close race.
 Here it hits all alike, and the median of the ratios tells more. Whoever has no turn is idle.
@@ -21,10 +21,12 @@ from benchmarks.peers.registry import ALL
 from benchmarks.report import Sheet, show_lines
 from benchmarks.running import running
 from benchmarks.sample import number
+from benchmarks.targets import CPU, P50, THROUGHPUT, VALUES
 from benchmarks.turn import TROUBLE, WARM_UP
 from benchmarks.versus import chosen
 
-COLUMNS: Final = ("system", "p50 ms", "server µs", "commands/s", "p50: ours / theirs", "server CPU: ours / theirs")
+SHOWN: Final = (VALUES[P50], VALUES[CPU], VALUES[THROUGHPUT])
+COLUMNS: Final = ("system", "p50 ms", "server µs", "commands/s", "ours / theirs: p50", "server CPU", "commands/s")
 
 
 def rows_of(titles: list[str], turns: list[list[Measurement]]) -> list[tuple[str, ...]]:
@@ -32,14 +34,9 @@ def rows_of(titles: list[str], turns: list[list[Measurement]]) -> list[tuple[str
     rows = []
     for which, title in enumerate(titles):
         own = [turn[which] for turn in turns]
-        figures = (median(m.p50_ms for m in own), median(m.server_us for m in own), median(m.throughput for m in own))
-        ratios = ("", "")
-        if which:
-            ratios = (
-                _ratio([turn[0].p50_ms / turn[which].p50_ms for turn in turns]),
-                _ratio([turn[0].server_us / turn[which].server_us for turn in turns]),
-            )
-        rows.append((title, *map(number, figures), *ratios))
+        figures = [number(median(map(value, own))) for value in SHOWN]
+        ratios = [_ratio([value(turn[0]) / value(turn[which]) for turn in turns]) if which else "" for value in SHOWN]
+        rows.append((title, *figures, *ratios))
     return rows
 
 
@@ -52,21 +49,24 @@ def _ratio(ratios: list[float]) -> str:
 @click.option("--systems", default="ours,etcd,zookeeper", show_default=True, help=f"Of {', '.join(ALL)}.")
 @click.option("--connections", default=1, show_default=True, type=COUNT, help="Clients.")
 @click.option("--outstanding", default=1, show_default=True, type=COUNT, help="Requests under way, of each.")
+@click.option("--reads", default=0, show_default=True, type=click.Choice([0, 9, 10]), help="Reads in ten requests.")
 @click.option("--turns", default=40, show_default=True, type=click.IntRange(min=2), help="Turns of each system.")
 @click.option("--seconds", default=0.5, show_default=True, type=LENGTH, help="Length of a turn.")
 @directory_option
-def main(systems: str, connections: int, outstanding: int, turns: int, seconds: float, directory: Path | None) -> None:
+def main(
+    systems: str, connections: int, outstanding: int, reads: int, turns: int, seconds: float, directory: Path | None
+) -> None:
     """Compare systems that run at the same time. The first one is "ours"."""
     console = Console()
     subjects, notes = chosen(systems)
     for note in notes:
         console.print(note, markup=False)
-    load = Load(connections, outstanding)
+    load = Load(connections, outstanding, reads=reads)
     with contextlib.ExitStack() as stack:
         try:
             for system in subjects:
                 stack.enter_context(running(system, directory))
-                measure(system, WARM_UP, min(system.warm_up_s, 3.0))
+                measure(system, WARM_UP, system.warm_up_s)
             found = [[measure(system, load, seconds) for system in subjects] for _ in range(turns)]
         except TROUBLE as error:
             raise click.ClickException(str(error)) from error

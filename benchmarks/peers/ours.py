@@ -24,7 +24,8 @@ FIRST_ACCOUNT = 1000
 
 
 @cache
-def _transactions(load: Load) -> Bytes:
+def transactions(load: Load) -> Bytes:
+    """What clients of the bank ask under this load."""
     accounts = range(FIRST_ACCOUNT, FIRST_ACCOUNT + KEYS)
     if load.batch > 1:
         return ragged([series(itertools.islice(itertools.cycle(accounts), load.batch))])
@@ -43,7 +44,7 @@ def bank_session(address: Address, timeout_s: float, cluster: str, turn: int) ->
     Raises:
         OSError: nobody is there.
     """
-    return PaxosSession(address, timeout_s, cluster, "bank", _transactions(Load(1, 1)), turn)
+    return PaxosSession(address, timeout_s, cluster, "bank", transactions(Load(1, 1)), turn)
 
 
 class Ours(WireSystem):
@@ -130,7 +131,7 @@ class Ours(WireSystem):
 
     def requests(self, load: Load) -> Bytes:
         """What clients ask, for `PaxosSession`."""
-        return _transactions(load)
+        return transactions(load)
 
 
 class OursEncrypted(Ours):

@@ -1,6 +1,7 @@
 """All systems, by name."""
 
 from benchmarks.peers.etcd import Etcd, EtcdEncrypted
+from benchmarks.peers.floor import Floor
 from benchmarks.peers.ours import Ours, OursEncrypted, OursKv, OursOld
 from benchmarks.peers.pysyncobj import (
     PySyncObjMemory,
@@ -21,5 +22,6 @@ ALL: dict[str, type[System]] = {
         ZooKeeper,
         PySyncObjSynced,
         PySyncObjMemory,
+        Floor,
     )
 }
