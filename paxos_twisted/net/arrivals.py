@@ -175,7 +175,7 @@ class Arrivals:
         while self._arrived or self._line.frames or (share > 0 and greedy_line.frames):
             room = -PRICE_FOR_LITTLE if self._hold is not None and self.is_held else requests.room
             must_wait = bool(self._line.frames) or room <= 0 or self._left <= 0
-            if must_wait or shares.greedy != NOBODY:
+            if must_wait or shares.greedy != NOBODY or greedy_line.frames:
                 self._stand_in_line(everybody=must_wait)
             if self._left <= 0:
                 self._turn.soon()

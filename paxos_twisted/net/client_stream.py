@@ -79,8 +79,10 @@ class ClientStream:
         """The connection was made before it had this role."""
 
     def on_frames(self, frames: Iterator[bytes]) -> None:
-        """Take requests."""
+        """Take requests. If they have to wait behind others of this connection, it is not read any further."""
         self._port.arrivals.on_frames(self, frames)
+        if self._is_waiting:
+            self._read_or_not()
 
     def on_bad_stream(self, text: str) -> None:
         """Say so and close. What came before it counts."""
@@ -146,9 +148,15 @@ class ClientStream:
         self._say_what_is_wrong(text)
 
     def wait(self, is_waiting: bool) -> None:
-        """The driver has enough to do (or takes more again)."""
+        """Requests of this connection stand in line (or do so no more).
+
+        It is still read, once. Most clients send nothing until they are answered, and to stop reading and begin again
+        would cost as much as a quarter of their request.
+        """
         self._is_waiting = is_waiting
-        if not is_waiting and self.unread is not None and not self.is_over:
+        if is_waiting:
+            return
+        if self.unread is not None and not self.is_over:
             unread, self.unread = self.unread, None
             try:
                 self._port.arrivals.on_frames(self, *unread)

@@ -34,7 +34,7 @@ class Frame(NamedTuple):
 
 
 class Line:
-    """Frames by connection. A connection is not read while it has some here."""
+    """Frames by connection. A connection is read once more at most while it has some here."""
 
     def __init__(self) -> None:
         self.frames: dict[ClientStream, deque[Frame]] = {}

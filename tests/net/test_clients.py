@@ -31,6 +31,7 @@ from paxos_twisted.limits import (
 from paxos_twisted.net.arrivals import BYTES_PER_LOOK, CUT_AT_ONCE
 from paxos_twisted.net.client_stream import RETRY_AFTER_MS
 from paxos_twisted.net.clients import ELECTION_S, WORKING_S
+from paxos_twisted.net.shares import NOBODY
 from paxos_twisted.types import NO_NODE, ClientId, NodeId
 from paxos_twisted.wire.client import (
     AT_LEADER,
@@ -551,7 +552,9 @@ def test_when_the_driver_is_congested_clients_wait_and_nothing_is_lost() -> None
     clients = [shell.accept_client(client=number) for number in (1, 2)]
     shell.requests.is_congested = True
     for number, client in enumerate(clients, 1):
-        client.say(request(1, number), request(2, number))
+        client.say(request(1, number))
+        assert client.is_reading, "most clients say no more, and a pause costs two system calls"
+        client.say(request(2, number))
         assert not client.is_reading
     assert shell.requests.taken == []
     shell.turn.soon()
@@ -781,12 +784,27 @@ def test_what_comes_behind_held_requests_waits_behind_them() -> None:
     client = shell.accept_client()
     shell.requests.is_congested = True
     client.say(request(1))
-    client.say(request(2))  # was read already when the transport was paused
+    client.say(request(2))
     assert shell.requests.taken == []
     shell.requests.is_congested = False
     shell.turn.soon()
     shell.end_turn()
     assert [command.seq for _, command in shell.requests.taken] == [1, 2]
+
+
+def test_requests_stay_in_order_when_their_user_is_no_longer_the_greedy_one() -> None:
+    shell = Shell()
+    client, shares = shell.accept_client(), shell.clients.arrivals.shares
+    shell.end_turn()
+    shares.greedy, shares._is_pausing = 0, True
+    client.say(request(1))
+    shares.greedy = NOBODY
+    client.say(request(2))
+    assert shell.requests.taken == []
+    shares._go_on()
+    shell.end_turn()
+    assert [command.seq for _, command in shell.requests.taken] == [1, 2]
+    assert client.is_reading
 
 
 def test_held_requests_that_are_too_many_at_once_stay_in_order(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -377,7 +377,7 @@ class KeyValueStore(Application):
 
     def outcome(self, result: KvResult) -> str:
         """A get of nothing is "ok": that is the answer. A comparison that failed is "rejected"."""
-        return "rejected" if isinstance(result, Different | Denied) else "ok"
+        return "rejected" if type(result) in (Different, Denied) else "ok"
 
     def footprint(self, op: KvOp) -> Footprint:
         """The keys, owners, and places of locks. A list reads everything: which keys there will be is not known
