@@ -25,6 +25,7 @@ from paxos_twisted.storage.directory import DATABASE, Lock, enter_epoch, first_s
 from paxos_twisted.storage.errors import StoreError
 from paxos_twisted.storage.examine import check_terms, examine, open_log
 from paxos_twisted.storage.recovery import Recovered
+from paxos_twisted.storage.since import Since
 from paxos_twisted.types import NO_SLOT, NodeId
 
 
@@ -166,8 +167,12 @@ def _facts(config: Config, one: NodeId, rest: Rest) -> list[str]:
     """What the node knows, and what may be lost."""
     state = rest.state
     members = ", ".join(map(str, config.members))
-    when = time.strftime("%Y-%m-%d at %H:%M:%S", time.localtime(rest.stored_ms / 1000))
-    last = f"It stored the last command on {when}" if rest.stored_ms else "It got that as a whole, and no command since"
+    if rest.stored_ms:
+        last = f"It stored the last command on {_date(rest.stored_ms)}"
+    elif since_ms := Since(config.node(one).data_dir).dates_ms.get(dict(rest.standing.founders).get(one, "")):
+        last = f"It has stored no command since it became a member on {_date(since_ms)}"
+    else:
+        last = "It got that as a whole, and does not know when"
     facts = [
         f"Cluster {config.shared.cluster}, epoch {state.epoch}, nodes {members}.",
         f"Node {one} has everything up to slot {state.applied}. {last}.",
@@ -182,6 +187,10 @@ def _facts(config: Config, one: NodeId, rest: Rest) -> list[str]:
     if rest.standing.forgotten:
         facts.append(f"Its data directory is not the newest: {rest.standing.forgotten}.")
     return [*facts, *(f"Damage: {finding}." for finding in rest.findings)]
+
+
+def _date(ms: int) -> str:
+    return time.strftime("%Y-%m-%d at %H:%M:%S", time.localtime(ms / 1000))
 
 
 def _begin(config: Config, one: NodeId, path: Path, rest: Rest) -> Path:

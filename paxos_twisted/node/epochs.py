@@ -33,7 +33,6 @@ from paxos_twisted.net.peers import LATER_S, PACE_S
 from paxos_twisted.net.reactor import DelayedCall
 from paxos_twisted.node.assemble import Parts
 from paxos_twisted.node.learner import Learned, Learner, passage_behind
-from paxos_twisted.node.since import Since
 from paxos_twisted.observe import logs
 from paxos_twisted.observe.node_api import (
     TIMEOUT_S,
@@ -50,6 +49,7 @@ from paxos_twisted.replica.tail import Ended, Place, Tail
 from paxos_twisted.storage.archive import Passage, PassageError
 from paxos_twisted.storage.backup import Backup, BackupError
 from paxos_twisted.storage.directory import FirstState, enter_epoch, first_state, is_full
+from paxos_twisted.storage.since import Since
 from paxos_twisted.types import NO_NODE, NO_SLOT, NodeId
 
 if TYPE_CHECKING:

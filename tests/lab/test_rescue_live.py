@@ -1,5 +1,6 @@
 """Two disks of three are gone for good: the cluster goes on from the third one."""
 
+import re
 import shutil
 from pathlib import Path
 
@@ -10,6 +11,7 @@ from cluster_tools import run, succeed
 from paxos_twisted.lab.local.cluster import LocalCluster
 from paxos_twisted.observe.node_api import NodeStatus
 from paxos_twisted.storage.directory import create
+from paxos_twisted.storage.since import Since
 from paxos_twisted.types import NodeId
 
 pytestmark = pytest.mark.integration
@@ -58,3 +60,23 @@ def test_a_cluster_goes_on_from_one_disk_and_the_old_nodes_cannot_disturb_it(tmp
         cluster.wait_ready()
         cluster.kill(THREE)
         assert succeed("bankclient", "withdraw", 17, 30, env=env) == "account 17: balance 71\n"
+
+
+def test_a_new_member_that_has_stored_no_command_tells_since_when_it_is_one(tmp_path: Path) -> None:
+    with LocalCluster.create(tmp_path) as cluster:
+        env = {"PAXOS_CONFIG": str(cluster.config.path)}
+        cluster.start()
+        cluster.wait_ready()
+        succeed("bankclient", "deposit", 17, 100, env=env)
+        cluster.kill(TWO)
+        shutil.rmtree(tmp_path / "data/2")
+        create(tmp_path / "data/2", cluster.config.shared.cluster, TWO)
+        cluster.start(TWO)
+        cluster.until(lambda: isinstance(cluster.statuses()[TWO], NodeStatus), 60, "node 2 does not answer")
+        succeed("paxosctl", "members", "set", env=env)
+        cluster.wait_ready()
+        own = cluster.apis[TWO].status().identity
+        cluster.until(lambda: own in Since(tmp_path / "data/2").dates_ms, 60, "node 2 notes no date")
+        cluster.kill_all()
+        told = run("paxosctl", "rescue", 2, text="n\n", env=env).stdout
+        assert re.search(r"Node 2 has everything up to slot \d+\. .* on \d{4}-", told), told
