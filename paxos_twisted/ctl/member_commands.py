@@ -36,6 +36,9 @@ from paxos_twisted.observe.node_api import (
 )
 from paxos_twisted.types import NO_NODE, NO_SLOT, NodeId
 
+STARTING = NodeError("it reads its log")
+"""Stands for the status of a node that knows nothing yet."""
+
 ASK_AGAIN_S = 2.0
 LOOK_S = 0.2
 SETTLE_S = 0.6
@@ -105,7 +108,7 @@ def _look(settings: Settings, config: Config, named: Collection[int] = (), deadl
 def _usable(status: NodeStatus | NodeError, config: Config) -> NodeStatus | NodeError:
     if isinstance(status, NodeStatus) and status.cluster != config.shared.cluster:
         return NodeError(f"it belongs to cluster {status.cluster}")
-    return NodeError("it reads its log") if isinstance(status, NodeStatus) and status.is_starting else status
+    return STARTING if isinstance(status, NodeStatus) and status.is_starting else status
 
 
 def _newest(statuses: Statuses) -> NodeStatus:
@@ -159,7 +162,8 @@ def _show(settings: Settings, config: Config, statuses: Statuses) -> NoReturn:
     size = len(newest.members)
     console.print(f"epoch {newest.epoch}: {size} member{'s' * (size > 1)}, {may_fail} of them may fail\n")
     console.print(table)
-    if newest.epoch and not any(_is_there(member, statuses) for member in newest.members):
+    said = [statuses.get(node) for node in members]
+    if newest.epoch and not any(isinstance(one, NodeStatus) or one is STARTING for one in said):
         console.print("\nNone of these members answers. They may have changed since: try a newer configuration.")
     known = _format_of_all(newest, statuses)
     if known > newest.format:

@@ -105,6 +105,12 @@ def test_an_old_file_moves_nobody_back_and_hides_nobody(nodes: Nodes) -> None:
     assert nodes.orders == [staying]
 
 
+def test_members_that_read_their_logs_are_not_said_to_have_moved(nodes: Nodes) -> None:
+    nodes.at[member(1).http] = status(1, ready=False, epoch=1, members=[member(2), member(3), member(4)])
+    nodes.start(2)
+    assert "None of these members answers" not in nodes.type("members").stdout
+
+
 def test_members_are_followed_through_several_changes(nodes: Nodes) -> None:
     nodes.at[member(1).http] = status(1, ready=False, epoch=1, members=[member(2), member(3), member(4)])
     assert "They may have changed since" in nodes.type("members").stdout
