@@ -20,6 +20,7 @@ from benchmarks.peers.ours import CLUSTER, transactions
 from benchmarks.peers.paxos import ANSWER, READS, PaxosSession
 from benchmarks.peers.system import Address, WireSystem
 from paxos_twisted.address import parse_address
+from paxos_twisted.clock import monotonic_reactor
 from paxos_twisted.lab.local.ports import free_ports
 from paxos_twisted.net.gathered import gathered
 from paxos_twisted.net.reactor import Transport
@@ -104,6 +105,4 @@ def serve(reactor: Any, port: int) -> None:
 
 
 if __name__ == "__main__":
-    from twisted.internet import reactor
-
-    serve(reactor, int(sys.argv[1]))
+    serve(monotonic_reactor(), int(sys.argv[1]))
