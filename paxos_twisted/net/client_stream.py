@@ -96,7 +96,8 @@ class ClientStream:
             self._port.feeds.on_writable(self)
 
     def on_lost(self) -> None:
-        """Its requests go on; their replies go nowhere, or to where the client asks again."""
+        """Requests that stand in line are dropped. Those that were taken go on; their replies go nowhere, or to where
+        the client asks again."""
         self.is_over = True
         self._port.forget(self)
 
