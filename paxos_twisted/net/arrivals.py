@@ -168,7 +168,10 @@ class Arrivals:
         shares, requests, greedy_line = self.shares, self._port.requests, self._greedy_line
         if self._taking_in != self._turn.turns:
             self._taking_in, self._left = self._turn.turns, self._limits.price_open
+            before = shares.greedy
             shares.compare(self._turn.now)
+            if shares.greedy not in (before, NOBODY):  # he may have sent work for minutes before anybody knew
+                self._line.move(shares.greedy, greedy_line)
         elif shares.used:  # only behind the flush: before it, what is decided but not yet applied counts as done
             shares.on_flushed(requests.open_price)
         share = shares.room

@@ -9,6 +9,7 @@ from paxos_twisted.core.command import UserChange
 from paxos_twisted.core.users import session_id, user_of
 from paxos_twisted.identity import Who
 from paxos_twisted.limits import LIMITS
+from paxos_twisted.net.shares import LATELY_S, LOOK_S, PORTION
 
 GREEDY, MODEST = 1, 2
 
@@ -65,3 +66,36 @@ def test_a_user_with_a_hundred_connections_slows_another_by_half_at_most(
 def test_a_user_who_is_alone_again_gets_everything() -> None:
     again = answers({GREEDY: (100, 1), MODEST: (1, 1)}, modest_until_s=0.1)
     assert again[GREEDY] == pytest.approx(answers({GREEDY: (100, 1)})[GREEDY], rel=0.05)
+
+
+def test_what_a_user_has_sent_before_he_was_found_greedy_comes_in_portions_too() -> None:
+    shell = Shell()
+    driver = shell.requests
+
+    def on_taken(_: object) -> None:
+        driver.open_price += 1
+
+    def connect(user: int, number: int, requests: int) -> None:
+        client = session_id(user, number)
+        shell.accept_client(Who("demo", "user", f"u{user}", 1)).say(*(request(n + 1, client) for n in range(requests)))
+
+    for user in GREEDY, MODEST:
+        shell.clients.users.apply(UserChange("", 0, "set", f"u{user}", ("all",)))
+    connect(GREEDY, 0, 5)
+    connect(MODEST, 0, 1)
+    driver.is_congested, driver.on_each = True, on_taken
+    for number in range(1, 31):
+        connect(GREEDY, number, 30)
+    connect(MODEST, 1, 1)
+    driver.is_congested, driver.taken = False, []
+    shell.clock.advance(LOOK_S)
+    shell.turn.soon()
+    shell.end_turn()
+    assert Counter(user_of(command.client) for _, command in driver.taken) == {GREEDY: PORTION, MODEST: 1}
+    for _ in range(10):
+        driver.open_price = 0
+        shell.clock.advance(LATELY_S)
+        shell.turn.soon()
+        shell.end_turn()
+    for number in range(1, 31):
+        assert [one.seq for _, one in driver.taken if one.client == session_id(GREEDY, number)] == [*range(1, 31)]
