@@ -17,6 +17,9 @@ LIVES_KEPT = 64
 A_COPY = "a copy"
 """The place of a data directory that was a copy in the epoch before: no file has it."""
 
+LISTENING = "a new cluster first listens for some seconds whether one of its name runs already"
+"""Why new nodes do not begin at once. Nothing is wrong."""
+
 Word = Annotated[str, Meta(max_length=128)]
 
 

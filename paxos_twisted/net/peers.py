@@ -20,7 +20,8 @@ from twisted.logger import Logger
 
 from paxos_twisted.address import Address
 from paxos_twisted.core.engine import LinkState
-from paxos_twisted.limits import LIMITS, PEER_SILENCE_S, REDIAL_MAX_S
+from paxos_twisted.core.standing import LISTENING
+from paxos_twisted.limits import DIAL_TIMEOUT_S, LIMITS, PEER_SILENCE_S, REDIAL_MAX_S
 from paxos_twisted.net.connections import Connections
 from paxos_twisted.net.faults import FaultLayer
 from paxos_twisted.net.framing import FrameConnection, notice_silence
@@ -41,6 +42,9 @@ LATER_S: Final = 0.05
 
 PACE_S: Final = 0.04
 """From then on one more pair of members connects in this time: handshakes take processor time."""
+
+LISTEN_S: Final = DIAL_TIMEOUT_S + REDIAL_MAX_S
+"""Whoever misses this node has dialled it by then."""
 
 _log = Logger()
 
@@ -72,6 +76,7 @@ class PeerLinks:
         self.on_newer_epoch: Callable[[], None] = lambda: None
         self._epoch_heard = local.epoch
         self._stranger = NO_NODE, 0.0  # who is no member and has greeted from a later epoch; until when that counts
+        self._listened_s = connections.clock.seconds() + LISTEN_S
         self._is_stopped = False
         self._rng = rng
         self._next: PeerLinks | None = None  # those of the next epoch
@@ -283,11 +288,20 @@ class PeerLinks:
         for node, link in self.links.items():
             if link.reason == "rescue":
                 return f"node {node} says: {link.rejection}"
-        node, until_s = self._stranger
-        if not began_empty or self.local.epoch or self.connections.clock.seconds() >= until_s:
+        if not began_empty or self.local.epoch:
             return ""
         if self.is_in_other_epoch or 2 * sum(link.is_up for link in self.links.values()) < len(self.links):
             return ""  # this node has only missed a change
+        return self._word_on_stranger()
+
+    def obstacle(self) -> str:
+        """Why empty nodes may not begin a cluster now; empty: they may. Their file may be old, and lack members."""
+        return self._word_on_stranger() or (LISTENING if self.connections.clock.seconds() < self._listened_s else "")
+
+    def _word_on_stranger(self) -> str:
+        node, until_s = self._stranger
+        if self.connections.clock.seconds() >= until_s:
+            return ""
         return (
             f"node {node} has data of this cluster that this node lacks. If disks were lost, stop all nodes, empty the "
             f"new data directories, and type: paxosctl rescue {node}. To begin without that data, stop node {node}"

@@ -165,6 +165,7 @@ def assemble(
         place=store.place,
         standing=standing,
         goes_on=before is not None,
+        obstacle=links.obstacle,
         meter=Durations(metrics, events),
         clock=time.perf_counter,
         time=ProposerTime(application, date, random.Random(os.urandom(16))),

@@ -66,7 +66,7 @@ class Driver:
         snapshot: the durable snapshot, if any.
         floor: the log may lack the slots up to this one.
         last_record: number of the last record in the log.
-        identity, place, standing, goes_on: of the data directory, see `paxos_twisted.replica.participation`.
+        identity, place, standing, goes_on, obstacle: see `paxos_twisted.replica.participation`.
         word: makes random words.
         meter: counts durations, measured by `clock` (seconds, monotonic). Only the pace of snapshots depends on it.
         time: the wall clock for what this node proposes; needed by applications with stamps or deadlines.
@@ -93,6 +93,7 @@ class Driver:
         place: str = "",
         standing: Standing = NEW,
         goes_on: bool = False,
+        obstacle: Callable[[], str] = str,
         word: Callable[[], str] = lambda: secrets.token_hex(4),
         meter: Meter | None = None,
         clock: Callable[[], float] = float,
@@ -133,6 +134,7 @@ class Driver:
             stop=shell.stop,
             word=word,
             goes_on=goes_on,
+            obstacle=obstacle,
         )
         self.network: Network = self.participation
         self.tail = Tail(engine.adu, self.participation, state)

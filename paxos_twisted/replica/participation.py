@@ -32,6 +32,7 @@ import msgspec
 from paxos_twisted.core.engine import DiskState, LinkState
 from paxos_twisted.core.events import Event, Joined, PeerRefused, Shut, Waiting
 from paxos_twisted.core.standing import (
+    LISTENING,
     LIVES_KEPT,
     Introduction,
     PeerSeen,
@@ -110,6 +111,7 @@ class Participation:
         stop: ends the process, which has taken part and must not have.
         word: makes random words.
         goes_on: this very process has made `standing` with `go_on`, and written it.
+        obstacle: says why no cluster may begin now, although all its nodes are new; empty: it may.
     """
 
     def __init__(
@@ -127,6 +129,7 @@ class Participation:
         stop: Callable[[str], None],
         word: Callable[[], str],
         goes_on: bool = False,
+        obstacle: Callable[[], str] = str,
     ) -> None:
         self.part = Part.FORGOTTEN if standing.forgotten else Part.ASKING
         self.takes_part = False
@@ -143,6 +146,7 @@ class Participation:
         self._on_event = on_event
         self._stop = stop
         self._word = word
+        self._obstacle = obstacle
         self.process = word()
         """A random word for this process."""
         self._introductions = 0
@@ -263,7 +267,7 @@ class Participation:
         if not self._now_ms:
             self._noted_ms = now_ms
         self._now_ms = now_ms
-        if now_ms - self._talked_ms >= REPEAT_MS and not self._are_all_open:
+        if now_ms - self._talked_ms >= REPEAT_MS and not self.speaks_with_all:
             self._talked_ms = now_ms
             self._settle()
             self._complain()
@@ -292,6 +296,9 @@ class Participation:
                 f"the data directory of node {self._node} is a copy, or was moved. Whether it is the newest one, all "
                 f"others have to say: waiting for {missing}"
             )
+        is_complete = not self.standing.founders and all(peer.told for peer in self._peers.values())
+        if is_complete and (obstacle := self._obstacle()):
+            return obstacle
         return f"a new cluster begins when all its nodes are there: waiting for {missing}"
 
     def problems(self) -> list[str]:
@@ -392,7 +399,7 @@ class Participation:
         standing = self.standing
         told = {node: peer.told for node, peer in self._peers.items() if peer.told is not None and not peer.problem}
         if not standing.founders:
-            if len(told) == len(self._peers):
+            if len(told) == len(self._peers) and (backup_of(self.identity) or not self._obstacle()):
                 founders = {node: one.identity for node, one in told.items()} | {self._node: self.identity}
                 founded = msgspec.structs.replace(standing, founders=tuple(sorted(founders.items())), place=self.place)
                 self._save(founded)
@@ -489,9 +496,9 @@ class Participation:
         """Say once why this node waits, if that takes long."""
         if self.part is not Part.ASKING:
             return
-        if self._waits_from_ms is None:
-            self._waits_from_ms = self._now_ms
         problem = self.problem()
+        if self._waits_from_ms is None or problem == LISTENING:
+            self._waits_from_ms = self._now_ms
         if self._now_ms - self._waits_from_ms >= PATIENCE_MS and problem != self._complaint:
             self._complaint = problem
             self._on_event(Waiting(problem))

@@ -205,3 +205,26 @@ def test_a_node_moves_to_another_address(tmp_path: Path) -> None:
                 assert succeed("bankclient", "--config", moved, "deposit", 17, 100) == "account 17: balance 100\n"
             finally:
                 process.kill()
+
+
+def test_new_nodes_with_an_old_file_begin_no_cluster_while_a_later_member_runs(tmp_path: Path) -> None:
+    with LocalCluster.create(tmp_path, 2) as cluster:
+        old = [NodeId(node) for node in (1, 2, 3)]
+        cluster.start()
+        cluster.wait_ready()
+        upkeep.leave(cluster, cluster.members[3:])
+        cluster.start()
+        upkeep.join(cluster)
+        cluster.kill(*old)
+        (tmp_path / "without.yml").replace(cluster.config_path)
+        for node in old:
+            upkeep.empty(cluster, node)
+        cluster.start(*old)
+
+        def told() -> list[NodeStatus]:
+            return [one for node, one in cluster.statuses().items() if node in old and isinstance(one, NodeStatus)]
+
+        cluster.until(lambda: sum("type: paxosctl rescue" in one.not_ready for one in told()) == 3, 60, "no warning")
+        assert [member.identity for one in told() for member in one.members] == [""] * 9
+        cluster.kill(*cluster.members[3:])
+        cluster.wait_ready(*old)

@@ -26,7 +26,7 @@ from typing import Any, Final, cast
 import msgspec
 from apps.recorded import NOW_MS, body
 from core.test_peer_bytes import GOLDEN as PEER_BYTES
-from net_support import FakeTransport, Shell, client_hello, close, encode, local_node, peer_hello
+from net_support import ME, FakeTransport, Shell, client_hello, close, encode, local_node, peer_hello
 from twisted.internet.address import IPv4Address
 from twisted.internet.epollreactor import EPollReactor
 from twisted.internet.error import ConnectionDone
@@ -54,6 +54,7 @@ from paxos_twisted.net.tls import EncryptedPort, Handshakes
 from paxos_twisted.node.guard import RIGHTS
 from paxos_twisted.node.service import make_node
 from paxos_twisted.storage.backup import Backup, BackupError, Head, stream
+from paxos_twisted.storage.directory import begin, create
 from paxos_twisted.types import Slot
 from paxos_twisted.wire.client import Follow, Read, bundle_of, reads_of
 from paxos_twisted.wire.frames import FrameError, FrameReader, frame
@@ -218,7 +219,9 @@ def pages() -> Door:
     port, http = free_ports(2)
     config = parse(make_config(0, ports=[(port, http)]), f"{folder.name}/cluster.yml")
     make_certificates(config)
-    node: Any = make_node(config, 1, reactor, first_start=True, tune=False, environ={}, on_failure=print)
+    data = config.nodes[0].data_dir
+    begin({ME: (data, create(data, config.shared.cluster, ME))}, config.shared.cluster)
+    node: Any = make_node(config, 1, reactor, tune=False, environ={}, on_failure=print)
     node.startService()
     while node.ready() is not None:
         assert not node.failure

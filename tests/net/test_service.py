@@ -108,7 +108,8 @@ class Cluster:
 
 
 @pytest.fixture
-def cluster(reactor: EPollReactor, pump: Pump, tmp_path: Path) -> Iterator[Cluster]:
+def cluster(reactor: EPollReactor, pump: Pump, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
+    monkeypatch.setattr("paxos_twisted.net.peers.LISTEN_S", 0)
     made = Cluster(reactor, pump, tmp_path)
     yield made
     for client in made.clients:
