@@ -78,6 +78,11 @@ class SnapshotPiece(msgspec.Struct, array_like=True, tag=6, frozen=True, gc=Fals
     data: bytes
 
 
+def span_index(number: int) -> int:
+    """The index of the piece that holds span 0, 1 … of a `Bridge`."""
+    return -1 - number
+
+
 class SnapshotTaken(msgspec.Struct, array_like=True, tag=7, frozen=True, gc=False):
     """All `pieces` pieces of the snapshot of `slot` are written: it replaces the snapshot before it."""
 
@@ -104,6 +109,8 @@ class Bridge(msgspec.Struct, array_like=True, tag=9, frozen=True, gc=False):
     """In the next epoch."""
     formats: tuple[int, int] | None = None
     """That of the snapshot and these commands, and that of the next log. None: both are that of the data directory."""
+    spans: tuple[int, ...] = ()
+    """CRC-32 of each portion of runs that was written ahead, as a piece of the snapshot. They come before `runs`."""
 
 
 class Held(msgspec.Struct, array_like=True, tag=20, frozen=True, gc=False):

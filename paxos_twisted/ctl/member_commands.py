@@ -2,7 +2,6 @@
 
 import time
 from collections.abc import Collection
-from contextlib import suppress
 from typing import Any, NoReturn
 
 import click
@@ -33,8 +32,9 @@ from paxos_twisted.observe.node_api import (
     NodeError,
     NodeStatus,
     all_statuses,
+    ask_all,
 )
-from paxos_twisted.types import NO_NODE, NO_SLOT, NodeId
+from paxos_twisted.types import NO_NODE, NodeId
 
 STARTING = NodeError("it reads its log")
 """Stands for the status of a node that knows nothing yet."""
@@ -192,7 +192,8 @@ def _upgrade(settings: Settings, config: Config, statuses: Statuses, deadline: f
     known = _format_of_all(newest, statuses)
     seen = [status for status in statuses.values() if isinstance(status, NodeStatus)]
     if known > newest.format:
-        _take_snapshots({NodeId(member.node): settings.api(config, member) for member in newest.members}, deadline)
+        apis = {NodeId(member.node): settings.api(config, member) for member in newest.members}
+        _prepare(apis, newest, newest.members, deadline)
         _change(config, settings, statuses, newest.members, newest.members, len(newest.members), deadline, known)
     elif not known:
         fail("not all members answer, so nobody can tell which version they run. Nothing was changed", EXIT_UNKNOWN)
@@ -295,7 +296,7 @@ def _set(
         names = ", ".join(map(str, there))
         click.echo(f"first the members become {names}: so those with the data stay a majority", err=True)
     try:
-        _take_snapshots(there, deadline)
+        _prepare(there, newest, step, deadline)
         _change(config, settings, statuses, step, wanted, len(there), deadline, newest.format)
         if step != wanted:
             _set(settings, config, _look(settings, config, named, deadline), deadline, named, nodes)
@@ -385,27 +386,22 @@ def _progress(learner: LearnerStatus | None) -> str:
     return (learner and learner.trouble) or "catches up"
 
 
-def _take_snapshots(apis: dict[NodeId, NodeApi], deadline: float) -> None:
-    """From a recent snapshot a node gets to the next epoch in one short write. It gets there without one, too: so they
-    have half of the time that is left."""
-    slots, deadline = {}, (time.monotonic() + deadline) / 2
-    for node, api in apis.items():
-        with suppress(NodeError):
-            slots[node] = api.order("snapshot", {})["slot"]
-    while slots and time.monotonic() < deadline:
+def _prepare(apis: dict[NodeId, NodeApi], newest: NodeStatus, wanted: list[MemberStatus], deadline: float) -> None:
+    """The nodes write snapshots now, so that clients need not wait for that. Nobody waits for one that does not answer,
+    and only half of the time for a minority without the leader."""
+    order, half = {"epoch": newest.epoch, "members": wanted}, (time.monotonic() + deadline) / 2
+    while True:
+        answers = ask_all(apis.values(), lambda api: api.order("prepare", order))
+        busy = [node for node, one in answers.items() if isinstance(one, dict) and not one.get("is_ready")]
+        can_do_without = 2 * (len(apis) - len(busy)) > len(wanted) and newest.leader not in busy
+        if not busy or (can_do_without and time.monotonic() >= half):
+            return
+        if time.monotonic() >= deadline:
+            fail(
+                f"node {busy[0]} still writes its state. Nothing was changed; type it again with a longer --wait",
+                EXIT_UNKNOWN,
+            )
         time.sleep(LOOK_S)
-        for node, status in all_statuses({node: apis[node] for node in slots}).items():
-            if not (isinstance(status, NodeStatus) and _is_writing(status, slots[node])):
-                del slots[node]
-
-
-def _is_writing(status: NodeStatus, slot: int) -> bool:
-    """Whether the snapshot that was ordered at this slot is still to come."""
-    if status.disk.state != "good":
-        return False
-    if status.learner is not None:
-        return status.learner.is_writing
-    return status.ready and (status.snapshot.slot if status.snapshot else NO_SLOT) < slot
 
 
 def _change(

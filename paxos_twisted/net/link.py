@@ -92,6 +92,8 @@ class PeerLink:
         """The longest pause between two dials."""
         self.trouble = ""
         """Why there is no connection to the peer; empty when there is one."""
+        self.is_early = False
+        """`connect_early` has neither succeeded nor failed yet."""
         self._bytes_of_past_streams = 0
         self._local = local
         self._sockets = sockets
@@ -153,11 +155,17 @@ class PeerLink:
         else:
             self._dial()
 
+    def connect_early(self) -> None:
+        """Dial once, and say nothing: the connection is for a link of the next epoch."""
+        self.is_early = True
+        self._dial()
+        self.phase = Phase.STOPPED
+
     def take_over(self, before: "PeerLink") -> None:
-        """Use the stream that the link of the epoch before has kept, if it has one: `start` greets on it again."""
+        """Use the stream that a link of the epoch before has kept, if it has one: `start` greets on it again."""
         assert self.phase is Phase.STOPPED
         kept = before._connection
-        if kept is not None and kept.is_open and before.address == self.address:
+        if kept is not None and kept.is_open and before.address == self.address and self._connection is None:
             before._connection = before._connector = None
             self._connection, kept.role, kept.bytes_out = kept, _Outgoing(self), 0
             self._is_kept = True
@@ -175,7 +183,7 @@ class PeerLink:
         is up stays open, for the next epoch. No other one may: the answer to an old greeting could still come."""
         is_kept = keeps and self.is_up and not self._is_kept
         self.phase = Phase.STOPPED
-        self._stream = None
+        self._stream, self.is_early = None, False
         self._cancel_timer()
         if is_kept:
             return
@@ -195,6 +203,9 @@ class PeerLink:
         """The connection can be written to."""
         connection = self._connection
         assert connection is not None
+        if self.is_early:
+            self.is_early = False
+            return
         if self.phase is Phase.STOPPED:  # stopped while the connection was being made
             connection.abort()
             return
@@ -206,7 +217,7 @@ class PeerLink:
 
     def on_failed(self, reason: Failure) -> None:
         """There is no connection."""
-        self._connector, self.reason = None, ""
+        self._connector, self.reason, self.is_early = None, "", False
         if self.phase is Phase.STOPPED:
             return
         self._note_trouble(why(reason))
@@ -263,7 +274,7 @@ class PeerLink:
         if self._connection is not None:
             self._bytes_of_past_streams += self._connection.bytes_out
         self._connection = self._connector = self._stream = None
-        self._is_kept = False
+        self._is_kept = self.is_early = False
         if self.phase is Phase.STOPPED:
             return
         if was_up:

@@ -12,6 +12,7 @@ that epoch.
 
 import random
 from collections.abc import Callable, Collection, Iterator, Mapping
+from functools import partial
 from itertools import combinations
 from typing import Any, Final, get_args
 
@@ -23,6 +24,7 @@ from paxos_twisted.core.engine import LinkState
 from paxos_twisted.core.standing import LISTENING
 from paxos_twisted.limits import DIAL_TIMEOUT_S, LIMITS, PEER_SILENCE_S, REDIAL_MAX_S
 from paxos_twisted.net.connections import Connections
+from paxos_twisted.net.early import EarlyConnections
 from paxos_twisted.net.faults import FaultLayer
 from paxos_twisted.net.framing import FrameConnection, notice_silence
 from paxos_twisted.net.greeting import GreetingError, LocalNode, read_hello
@@ -83,19 +85,11 @@ class PeerLinks:
         self._before: tuple[PeerLinks, DelayedCall] | None = None  # those of the last one, and when their streams end
         self.kinds: tuple[type[Any], ...] = get_args(message_type) or (message_type,)
         """The message types."""
-        self.links = {
-            peer: PeerLink(
-                peer=peer,
-                address=address,
-                local=local,
-                sockets=sockets,
-                connections=connections,
-                rng=rng,
-                on_link=on_link,
-                kinds=self.kinds,
-            )
-            for peer, address in sorted(addresses.items())
-        }
+        new_link = partial(
+            PeerLink, local=local, sockets=sockets, connections=connections, rng=rng, on_link=on_link, kinds=self.kinds
+        )
+        self.links = {peer: new_link(peer=peer, address=address) for peer, address in sorted(addresses.items())}
+        self.early = EarlyConnections(new_link, connections.clock)
         self.streams: dict[NodeId, PeerStream] = {}
         """The streams that peers have dialled."""
         self.received: dict[NodeId, dict[type[Any], int]] = {peer: dict.fromkeys(self.kinds, 0) for peer in self.links}
@@ -133,8 +127,9 @@ class PeerLinks:
         later = [pair for pair in pairs if not pair <= set(first)]  # these have to shake hands
         scale = min(0.6 * delay_s / (LATER_S + PACE_S * max(len(later), 1)), 1)
         for peer, link in self.links.items():
-            if peer in before.links:
-                link.take_over(before.links[peer])
+            for old in before.early.links, before.links:
+                if peer in old:
+                    link.take_over(old[peer])
             if not is_member:
                 link.start(REDIAL_MAX_S * (1 + self._rng.random()))
             elif {node, peer} in later:
@@ -144,7 +139,7 @@ class PeerLinks:
             else:
                 link.start()
         before._next = self
-        for stream in list(before.streams.values()):
+        for stream in [*before.streams.values(), *before.early.take_streams()]:
             before.pass_on(stream)
         self._before = before, clock.callLater(KEPT_S, self._end_before)
 
@@ -219,11 +214,16 @@ class PeerLinks:
 
     def welcome(self, connection: FrameConnection, hello: PeerHello) -> "PeerStream | None":
         """Take a peer's stream, or reject it and return None."""
+        node = hello.sender
+        rejected = self.local.check_peer(hello, connection.who)
+        if rejected is not None and rejected.reason != "certificate" and self.early.expects(hello):
+            stream = PeerStream(self, connection, node)
+            stream.hello = hello
+            self.early.keep(stream)
+            return stream
         if self._is_stopped:
             connection.abort()
             return None
-        node = hello.sender
-        rejected = self.local.check_peer(hello, connection.who)
         if rejected is not None:
             self._reject(connection, node, rejected)
             if rejected.reason == "epoch":
@@ -340,7 +340,8 @@ class PeerStream:
     def on_frames(self, frames: Iterator[bytes]) -> None:
         """Take messages."""
         links, node = self._links, self.node
-        decode, receive, have_sender, received = links.decode, links.receive, links.have_sender, links.received[node]
+        decode, receive, have_sender = links.decode, links.receive, links.have_sender
+        received = links.received.get(node, {})
         for payload in frames:
             if self.hello is not None:
                 self._fail(f"node {node} sent a frame before it was welcomed")

@@ -12,12 +12,13 @@ ask again.
 import sqlite3
 import time
 from collections.abc import Callable, Collection, Coroutine, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 import msgspec
 from twisted.application.service import Service
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, TimeoutError
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThreadPool
@@ -43,8 +44,9 @@ from paxos_twisted.observe.node_api import (
     all_statuses,
     apis_of,
 )
-from paxos_twisted.replica.bridge import cross, cross_as_learner
+from paxos_twisted.replica.bridge import cross, cross_as_learner, first_majority, needed_learners
 from paxos_twisted.replica.inputs import Inputs
+from paxos_twisted.replica.spans import PREPARED_MS
 from paxos_twisted.replica.tail import Ended, Place, Tail
 from paxos_twisted.storage.archive import Passage, PassageError
 from paxos_twisted.storage.backup import Backup, BackupError
@@ -63,6 +65,9 @@ SOON_S: Final = 0.2
 
 APART_S: Final = PACE_S / 2
 """Learners and leavers get to the next epoch this far apart: they may share their processors with those that serve."""
+
+ROUNDS: Final = 4
+"""So often a learner gets what is new before a seal that needs it. Each time that is less."""
 
 PATIENCE_S: Final = 10.0
 """For a member that gives its state: it may have much to do, and to begin again costs more."""
@@ -112,6 +117,8 @@ class Epochs(Service):
         self._is_told = False  # of a newer epoch, by a peer that may have no majority without this node
         self._is_saving = False  # pieces of the learner's snapshot are on their way to the disk
         self._pauses: dict[Deferred[None], tuple[NodeId, DelayedCall]] = {}  # who waits here, and until when
+        self._awaited: dict[NodeId, Deferred[None]] = {}  # fire when these learners ask next
+        self._prepared_until_s = self._needed_until_s = 0.0  # of this node, as a learner
         self._next: DelayedCall | None = None  # None while it looks
         self._lines: DelayedCall | None = None  # until then those of the log are put off
 
@@ -134,7 +141,24 @@ class Epochs(Service):
         pause: Deferred[None] = Deferred()
         delay_s = LOOK_S if self._node.inputs.is_stopped else SOON_S
         self._pauses[pause] = learner, self._node.reactor.callLater(delay_s, self._end, pause)
+        if (awaited := self._awaited.pop(learner, None)) is not None and not awaited.called:
+            awaited.callback(None)
         return pause
+
+    def once_near(self, parts: Parts, seats: tuple[Seat, ...], then: Callable[[], None]) -> None:
+        """Do something when the learners that clients would wait for have nearly all, and wait here for the rest."""
+        founders = parts.driver.participation.standing.founders
+
+        async def feed() -> None:
+            with suppress(TimeoutError):  # it asks another member, or is gone
+                for learner in needed_learners(founders, seats) * ROUNDS:
+                    asks = self._awaited[learner] = Deferred()
+                    self._end_pauses([learner], SOON_S)
+                    await asks.addTimeout(LOOK_S / 2, cast(IReactorTime, self._node.reactor))
+            if parts is self._node.parts:
+                then()
+
+        self._run(feed())
 
     def _end_pauses(self, now: Collection[NodeId], others_s: float) -> None:
         """Those of some learners `now`, and the others after so many seconds, one by one."""
@@ -158,19 +182,35 @@ class Epochs(Service):
         parts = self._node.parts
         if parts is None or parts.driver.participation.standing.founders:
             return None
-        return msgspec.structs.replace(self.learner.status, is_writing=self._is_saving or self._has_more_pieces)
+        return self.learner.status
 
-    def order_snapshot(self) -> None:
-        """Let a learner write its state. Not beside a restored backup: the disk keeps only a newer snapshot."""
-        if self.learner.has_state and self._node.inputs.driver.snapshots.base == NO_SLOT:
-            self.learner.wants_snapshot = True
+    def prepare(self, parts: Parts, epoch: int, seats: tuple[Seat, ...]) -> bool:
+        """This epoch is to begin soon: write what can be written now, and connect. Returns whether that is done."""
+        driver, learner = parts.driver, self.learner
+        founders = driver.participation.standing.founders
+        before = founders or [(seat.node, seat.identity) for seat in learner.seats]
+        first, needed = first_majority(before, seats), needed_learners(before, seats)
+        others = first if driver.node in needed else needed if driver.node in first else []
+        addresses = {one.node: parse_address(one.address) for one in seats if one.node in {*others} - {driver.node}}
+        is_connected = parts.links.early.connect(addresses, epoch)
+        if founders:
+            return (not driver.participation.takes_part or driver.preparation.renew()) and is_connected
+        now_s = self._node.reactor.seconds()
+        is_wanted, draft = learner.wants_snapshot, learner.draft  # in this order: its thread may begin one just now
+        # Not beside a restored backup: the disk keeps only a newer snapshot.
+        can_write = learner.has_state and driver.snapshots.base == NO_SLOT
+        if can_write and not is_wanted and draft is None:
+            is_wanted = learner.wants_snapshot = True
             self._look_anew(0)
+        self._prepared_until_s = now_s + PREPARED_MS / 1000
+        self._needed_until_s = self._prepared_until_s if driver.node in needed else 0.0
+        return is_connected and not (can_write and (is_wanted or draft is None or draft.taken is None))
 
     @property
     def _has_more_pieces(self) -> bool:
         learner = self.learner
-        is_wanted, draft = learner.wants_snapshot, learner.draft  # in this order: its thread may begin one just now
-        return learner.has_state and (is_wanted or (draft is not None and draft.taken is None))
+        is_wanted, draft = learner.wants_snapshot, learner.draft  # in this order, too
+        return learner.has_state and (is_wanted or (draft is not None and draft.has_more))
 
     def since_ms(self) -> dict[str, int]:
         """Since when each member is one, by its id. For /status."""
@@ -246,7 +286,9 @@ class Epochs(Service):
             return
         standing = msgspec.structs.replace(standing, begins=state.applied)
         formats = draft.format, state.application.format
-        await self._node.go_on(cross_as_learner(parts.driver, draft.taken, draft.runs, standing, formats), state)
+        await self._node.go_on(
+            cross_as_learner(parts.driver, draft.taken, draft.spans, draft.runs, standing, formats), state
+        )
 
     def _leave(self, parts: Parts, epoch: Epoch) -> Standing:
         """End what belongs to the old epoch. Returns what this node is in the new one."""
@@ -256,7 +298,7 @@ class Epochs(Service):
         log.info("epoch {epoch} begins, with the members {members}", epoch=epoch.number, members=names)
         self._node.events.happenings.note("sealed")
         self.leader, self.first = epoch.leader, epoch.first or members
-        parts.links.stop(keeps=bool(participation.standing.founders))  # those of a learner would only delay it
+        parts.links.stop(keeps=True)
         parts.hasher.stop()
         parts.clients.tell_members(epoch.seats)
         heir = node if epoch.leader == NO_NODE else epoch.leader
@@ -322,6 +364,8 @@ class Epochs(Service):
         else:
             for link in parts.links.links.values():  # a learner is refused, and each handshake costs a member time
                 link.redial_max_s = PATIENCE_S if self.learner.has_state else REDIAL_MAX_S
+            if self._node.reactor.seconds() >= self._prepared_until_s:
+                self.learner.draft, self.learner.wants_snapshot = None, False
             participation, tail = parts.driver.participation, parts.driver.tail
             asked = participation.standing, participation.identity, (tail.log, tail.last)
             waits = not (is_told or self._has_more_pieces)
@@ -352,8 +396,9 @@ class Epochs(Service):
         return self._in_thread(self.learner.next_pieces).addCallback(write)
 
     def _look_again(self, _: object, begun_s: float) -> None:
-        rest_s = max(begun_s + SOON_S - self._node.reactor.seconds(), 0)
-        self._look_in(0 if self._is_told else rest_s if self.learner.has_state else LOOK_S)
+        now_s = self._node.reactor.seconds()
+        rest_s, is_needed = max(begun_s + SOON_S - now_s, 0), now_s < self._needed_until_s and self.learner.is_following
+        self._look_in(0 if self._is_told or is_needed else rest_s if self.learner.has_state else LOOK_S)
 
     def _apis_at(self, seats: Sequence[Seat]) -> dict[NodeId, NodeApi]:
         """The pages of the other nodes: of those of the configuration, and of these."""
@@ -413,14 +458,6 @@ def hold_clients(parts: Parts, inputs: Inputs) -> None:
         return new.takes_commands or new.leader != NO_NODE or not new.participation.takes_part
 
     parts.clients.arrivals.hold(is_over)
-
-
-def first_majority(before: Collection[tuple[NodeId, str]], seats: Sequence[Seat]) -> list[NodeId]:
-    """Who begins an epoch at once: the members that stay, and as few learners as a majority needs. `before`: ids and
-    data directories of the members until now."""
-    staying = [seat.node for seat in seats if (seat.node, seat.identity) in before]
-    new = sorted(seat.node for seat in seats if seat.node not in staying)
-    return staying + new[: max(len(seats) // 2 + 1 - len(staying), 0)]
 
 
 def _newest(

@@ -18,6 +18,7 @@ from paxos_twisted.replica.driver import Driver
 RIGHTS: Final = {
     "watch": "backup",  # it tells commands, with their data
     "audit": "observe",
+    "prepare": "members",
     "members": "members",
     "users": "users",
     "fault": "faults",
@@ -28,8 +29,8 @@ RIGHTS: Final = {
 }
 """What each order needs."""
 
-SHOWS: Final = ("watch", "audit", "archive")
-"""Orders that change nothing and are given again and again: they are not written down."""
+SHOWS: Final = ("watch", "audit", "archive", "prepare")
+"""Orders that change nothing that counts and are given again and again: they are not written down."""
 
 TELLS_DATA: Final = ("watch", "backup", "archive")
 """Orders whose answers hold data of the application."""

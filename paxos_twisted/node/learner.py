@@ -21,8 +21,9 @@ from paxos_twisted.core.registry import ENGINES
 from paxos_twisted.core.replicated import Assembly, ReplicatedState, SnapshotError, replay
 from paxos_twisted.core.users import Users
 from paxos_twisted.formats import problem_of
-from paxos_twisted.limits import TAIL_BYTES_MAX
+from paxos_twisted.limits import LIMITS, Limits
 from paxos_twisted.observe.node_api import TIMEOUT_S, LearnerStatus, NodeApi, NodeError, NodeStatus
+from paxos_twisted.replica.spans import Spans
 from paxos_twisted.replica.tail import RUN_BYTES, Place
 from paxos_twisted.storage.archive import Passage, PassageError, open_passage
 from paxos_twisted.storage.backup import Backup, BackupError, Head
@@ -43,17 +44,33 @@ log = Logger()
 class Draft:
     """A snapshot that does not count yet, and the commands behind it."""
 
-    def __init__(self, state: ReplicatedState) -> None:
+    def __init__(self, state: ReplicatedState, limits: Limits) -> None:
         self.format = state.application.format
         self.taken: SnapshotTaken | None = None
         """Once all pieces were given out."""
+        self.spans = Spans(state.applied, limits)
         self.runs: list[DecidedRun] = []
-        self.runs_bytes = 0
+        """Behind the spans."""
+        self._limits = limits
         self._picture = state.photograph()
         self._pieces = 0
+        self._room_bytes = 2 * limits.log_kept_bytes  # for commands; twice as much as members allow for a snapshot
+        self._runs_bytes = 0
+
+    @property
+    def has_more(self) -> bool:
+        """There is something to write."""
+        return self.taken is None or self._runs_bytes >= self._limits.piece_bytes
+
+    def add(self, run: DecidedRun) -> bool:
+        """The next commands. False: there are so many now that a new snapshot is better."""
+        self.runs.append(run)
+        self._runs_bytes += len(run.body)
+        self._room_bytes -= len(run.body) + RUN_BYTES
+        return self._room_bytes > 0
 
     def next_pieces(self) -> list[SnapshotPiece]:
-        """Some more, to be written in this order."""
+        """Some more, to be written in this order; spans, too."""
         picture, pieces = self._picture, list[SnapshotPiece]()
         while self.taken is None and len(pieces) < PIECES_AT_ONCE:
             if (data := picture.next_piece()) is None:
@@ -61,6 +78,12 @@ class Draft:
             else:
                 pieces.append(SnapshotPiece(picture.slot, self._pieces, data))
                 self._pieces += 1
+                self._room_bytes += len(data)
+        size = 0
+        while size < self._limits.window_bytes and (span := self.spans.take(self.runs)):
+            pieces.append(span)
+            size += len(span.data)
+        self._runs_bytes = sum(len(run.body) for run in self.runs)
         return pieces
 
 
@@ -80,7 +103,11 @@ class Learner:
     """
 
     def __init__(
-        self, node: NodeId, shared: Shared, apis_at: Callable[[Sequence[Seat]], dict[NodeId, NodeApi]]
+        self,
+        node: NodeId,
+        shared: Shared,
+        apis_at: Callable[[Sequence[Seat]], dict[NodeId, NodeApi]],
+        limits: Limits = LIMITS,
     ) -> None:
         self.status = LearnerStatus()
         """For other threads."""
@@ -98,6 +125,7 @@ class Learner:
         """The members of the epoch that it follows."""
         self._node = node
         self._shared = shared
+        self._limits = limits
         self._apis_at = apis_at
         self._state: ReplicatedState | None = None
         self._place: Place = ("", NO_SLOT)
@@ -109,6 +137,11 @@ class Learner:
     def has_state(self) -> bool:
         """It can follow."""
         return self._state is not None
+
+    @property
+    def is_following(self) -> bool:
+        """Its last question was answered."""
+        return self._state is not None and not self._failures
 
     def begin(self, statuses: Sequence[NodeStatus], identity: str) -> None:
         """Fetch the state from a member that serves, if there is one. Rather not from the leader: it has most to do."""
@@ -164,7 +197,8 @@ class Learner:
         while not self.is_stopped and (passage := self._next(waits and self.status.is_caught_up)) is not None:
             for _, run in passage.runs:
                 replay(state, run.slot, run.count, run.body)
-                self._keep(run)
+                if (draft := self.draft) is not None and not draft.add(run):
+                    self.draft = None
             self._place, self.status = passage.end, LearnerStatus(state.applied, passage.is_all)
             if (seal := state.seal) is not None:
                 if problem := problem_of(seal.format):
@@ -183,17 +217,10 @@ class Learner:
                 break
         return None
 
-    def _keep(self, run: DecidedRun) -> None:
-        if (draft := self.draft) is not None:
-            draft.runs.append(run)
-            draft.runs_bytes += len(run.body) + RUN_BYTES
-            if draft.runs_bytes > TAIL_BYTES_MAX:
-                self.draft = None
-
     def next_pieces(self) -> list[SnapshotPiece]:
         """Some more of the snapshot that was ordered."""
         if self.wants_snapshot and self._state is not None:
-            self.draft = Draft(self._state)
+            self.draft = Draft(self._state, self._limits)
             self.wants_snapshot = False
         return [] if self.draft is None else self.draft.next_pieces()
 

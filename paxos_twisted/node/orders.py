@@ -101,8 +101,6 @@ class Orders:
         """Take a snapshot now. It is durable when /status shows a slot at or above the one answered here."""
         driver = self._running(order).driver
         self._inputs.call(driver.snapshots.take_soon)
-        if self._epochs is not None:
-            self._epochs.order_snapshot()
         return {"slot": driver.state.applied}
 
     def backup(self, order: dict[str, Any]) -> "Deferred[Reply]":
@@ -184,6 +182,19 @@ class Orders:
         passage = Passage(log_name, Slot(slot), time.monotonic_ns() // 1_000_000, *behind)
         return Reply(200, "application/octet-stream", seal_passage(passage))
 
+    def prepare(self, order: dict[str, Any]) -> dict[str, Any]:
+        """Get ready for `members`, so that clients wait as little as possible: {"epoch", "members"} as there. It holds
+        for some seconds. It is to be repeated until all answer {"is_ready": true}.
+
+        Raises:
+            ValueError: the order is not complete.
+        """
+        epoch, seats = order.pop("epoch", None), _seats_of(order.pop("members", None))
+        if type(epoch) is not int:
+            raise ValueError("this order takes epoch and members")
+        parts = self._running(order)
+        return {"is_ready": self._epochs is None or self._epochs.prepare(parts, epoch + 1, seats)}
+
     def members(self, order: dict[str, Any]) -> dict[str, Any]:
         """Let the cluster go on with other members: {"epoch": the one that ends, "members": [as in /status], "format":
         theirs}.
@@ -209,7 +220,11 @@ class Orders:
             if driver.state.users.called(f"node-{seat.node}") and seat.node not in driver.addresses:
                 raise ValueError(f"node {seat.node} was logged out, and its old key would fit again; take another id")
         hold = partial(hold_clients, parts, self._inputs)  # behind the seal they would be void
-        self._inputs.call(driver.seal, seats, format_no, hold)
+        seal = partial(self._inputs.call, driver.seal, seats, format_no, hold)
+        if self._epochs is None:
+            seal()
+        else:
+            self._epochs.once_near(parts, seats, seal)
         return {"epoch": epoch + 1}
 
     def handover(self, order: dict[str, Any]) -> dict[str, Any]:

@@ -136,8 +136,6 @@ class LearnerStatus(msgspec.Struct, frozen=True):
     is_caught_up: bool = False
     trouble: str = ""
     """Why it does not get on."""
-    is_writing: bool = False
-    """The snapshot that was ordered is not on its disk yet."""
 
 
 class NodeStatus(msgspec.Struct, frozen=True):

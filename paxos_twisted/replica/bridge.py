@@ -3,18 +3,21 @@
     on the disk    snapshot, log of the epoch   ── one write ──>   snapshot, commands up to the seal, empty log
 
 The state stays in memory, and the next snapshot is taken while clients are served. A learner has no snapshot:
-it writes the pieces of one beforehand, and they count only from this write on.
+it writes the pieces of one beforehand, and they count only from this write on. Most of the commands are written
+beforehand, too: see `paxos_twisted.replica.spans`.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 import msgspec
 
+from paxos_twisted.core.command import Seat
 from paxos_twisted.core.engine import DecidedRun, LinkState
 from paxos_twisted.core.records import Bridge, SnapshotTaken
 from paxos_twisted.core.standing import Standing
 from paxos_twisted.replica.driver import Driver
-from paxos_twisted.types import NO_NODE, NodeId, Slot
+from paxos_twisted.replica.spans import Spans, plain
+from paxos_twisted.types import NO_NODE, NodeId
 
 CALM_MS = 250
 """The first snapshot of an epoch waits so long: clients wait for the first votes, and these for all writes before."""
@@ -28,31 +31,53 @@ def cross(driver: Driver, standing: Standing, formats: tuple[int, int] | None = 
         What the disk says once that is durable. None: there is no bridge, and the whole state has to be written.
     """
     base, begins = driver.snapshots.base, driver.state.applied
-    if base is None or base >= begins or (runs := driver.tail.since(base)) is None:
+    if base is None or base >= begins:
         return None
-    return _write(driver, base, runs, msgspec.structs.replace(standing, begins=begins), formats)
+    spans = driver.preparation.behind(base)
+    if (runs := driver.tail.since(spans.last)) is None:
+        return None
+    return _write(driver, spans, runs, msgspec.structs.replace(standing, begins=begins), formats)
 
 
 def cross_as_learner(
-    driver: Driver, taken: SnapshotTaken, runs: Sequence[DecidedRun], standing: Standing, formats: tuple[int, int]
+    driver: Driver,
+    taken: SnapshotTaken,
+    spans: Spans,
+    runs: Sequence[DecidedRun],
+    standing: Standing,
+    formats: tuple[int, int],
 ) -> Standing:
     """The same for a driver that has written the pieces of `taken`, and has no other snapshot. `standing` says where
     the epoch begins. Until this write a restart finds an empty data directory: so the state can found no cluster."""
     driver.writes.add(taken)
-    return _write(driver, taken.slot, runs, standing, formats)
+    return _write(driver, spans, runs, standing, formats)
 
 
 def _write(
-    driver: Driver, base: Slot, runs: Sequence[DecidedRun], standing: Standing, formats: tuple[int, int] | None
+    driver: Driver, spans: Spans, runs: Sequence[DecidedRun], standing: Standing, formats: tuple[int, int] | None
 ) -> Standing:
     standing = msgspec.structs.replace(standing, place=standing.place or driver.participation.place)
-    driver.writes.add(Bridge(base, tuple((run.slot, run.count, run.body) for run in runs), standing, formats))
+    driver.writes.add(Bridge(spans.slot, plain(runs), standing, formats, tuple(spans.sums)))
     driver.writes.submit((), 0)
     return standing
 
 
+def first_majority(before: Collection[tuple[NodeId, str]], seats: Sequence[Seat]) -> list[NodeId]:
+    """Who begins an epoch at once: the members that stay, and as few learners as a majority needs. `before`: ids and
+    data directories of the members until now."""
+    staying = [seat.node for seat in seats if (seat.node, seat.identity) in before]
+    new = sorted(seat.node for seat in seats if seat.node not in staying)
+    return staying + new[: max(len(seats) // 2 + 1 - len(staying), 0)]
+
+
+def needed_learners(before: Collection[tuple[NodeId, str]], seats: Sequence[Seat]) -> list[NodeId]:
+    """The learners in the `first_majority`."""
+    first = first_majority(before, seats)
+    return [seat.node for seat in seats if seat.node in first and (seat.node, seat.identity) not in before]
+
+
 def arrive(driver: Driver, before: Standing, leader: NodeId, now_ms: int, apart_ms: int = 0) -> None:
-    """Let the first driver of an epoch begin at once. Nobody waits for new members: they hear of the seal later.
+    """Let the first driver of an epoch begin at once. Only the `first_majority` is waited for.
     `leader`: whom the seal names, if this process has applied it; else NO_NODE. `apart_ms`: between the first
     snapshots of the members."""
     driver.snapshots.put_off(now_ms + CALM_MS + apart_ms * sum(node < driver.node for node in driver.addresses))
@@ -60,8 +85,9 @@ def arrive(driver: Driver, before: Standing, leader: NodeId, now_ms: int, apart_
     if not participation.takes_part:
         return
     if (driver.node, participation.identity) in before.founders:
-        for node, identity in participation.standing.founders:
-            if (node, identity) not in before.founders:
+        first = first_majority(before.founders, participation.standing.seats)
+        for node, _ in participation.standing.founders:
+            if node not in first:
                 driver.engine.on_link(node, LinkState.REFUSED)
     if leader != NO_NODE:
         driver.engine.begin_under(leader)

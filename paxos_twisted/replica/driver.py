@@ -34,6 +34,7 @@ from paxos_twisted.replica.reads import Asked, Reads
 from paxos_twisted.replica.reception import Reception
 from paxos_twisted.replica.reports import Reports
 from paxos_twisted.replica.snapshots import Snapshots
+from paxos_twisted.replica.spans import Preparation
 from paxos_twisted.replica.tail import Tail
 from paxos_twisted.replica.world import Clients, Disk, Feeds, Meter, Network, Shell
 from paxos_twisted.replica.writes import Writes
@@ -158,6 +159,7 @@ class Driver:
             clock=clock,
             limits=limits,
         )
+        self.preparation = Preparation(self)
         self.disk_state = DiskState.GOOD
         self._held: deque[tuple[int, tuple[NodeId, ...], Any]] = deque()  # messages that wait for an engine write
         self._meter = meter
@@ -252,6 +254,7 @@ class Driver:
         may_grow = self.reports.may_grow
         self.snapshots.is_short = self.disk_state is not DiskState.FULL and not (self.reports.has_room and may_grow)
         self.snapshots.on_tick(now_ms, is_disk_full=self.disk_state is DiskState.FULL)
+        self.preparation.on_tick()
         is_outrun = self.snapshots.slows_clients or self.tail.learners.are_outrun
         if is_outrun or (not may_grow and self.snapshots.is_awaited):
             self._on_slow_down(slow_down := SlowDown(self.node))
@@ -410,7 +413,7 @@ class Driver:
 
     def flush(self) -> None:
         """Do everything this turn's inputs have led to, but apply no more than others can wait for."""
-        if not self.participation.takes_part:
+        if not self.participation.takes_part or self.participation.awaits_first_peer:
             self.writes.submit((), 0)
             return
         self.applier.price_left = self.limits.price_at_once

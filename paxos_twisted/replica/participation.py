@@ -17,7 +17,8 @@ But it does not remember the starts of the original.
 
 Why nobody waits for notes when an epoch begins: that is no start. The notes of peers that stay go with the node into
 the next log, and they stay accepted. It still gives each epoch a life, so that a copy from before cannot get there a
-second time unnoticed.
+second time unnoticed. A node that brings no notes, and has written nothing yet, does not wait for its first one either:
+with that peer alone it decides nothing without a vote of its own, and the note is written with the vote.
 
 Why a copy needs everybody's word: whoever is up may have been away when the original made its last promises. That it is
 a copy shows by the file itself, so no node that restarts where it was has to wait for anybody.
@@ -50,6 +51,9 @@ REPEAT_MS = 100
 
 NOTE_MS = 1000
 """How far the peers are is noted down this often, if they have moved."""
+
+FIRST_PEER_MS = 200
+"""A node that begins an epoch without notes waits so long for a peer before it writes anything."""
 
 PATIENCE_MS = 2000
 """Waiting for others is worth a line in the log after this long."""
@@ -147,6 +151,9 @@ class Participation:
         self._stop = stop
         self._word = word
         self._obstacle = obstacle
+        self._goes_on = goes_on
+        self.awaits_first_peer = goes_on and bool(others) and not standing.peers
+        """The engine's first write should wait, so that the first note can go with it."""
         self.process = word()
         """A random word for this process."""
         self._introductions = 0
@@ -267,6 +274,7 @@ class Participation:
         if not self._now_ms:
             self._noted_ms = now_ms
         self._now_ms = now_ms
+        self.awaits_first_peer &= now_ms - self._noted_ms < FIRST_PEER_MS
         if now_ms - self._talked_ms >= REPEAT_MS and not self.speaks_with_all:
             self._talked_ms = now_ms
             self._settle()
@@ -350,7 +358,9 @@ class Participation:
         seen = self.seen.get(told.sender)
         if seen is None or seen.life != told.life:
             self.seen[told.sender] = PeerSeen(told.sender, told.life_no, told.life, told.progress)
-            if seen is not None and start_of(seen.life) == start_of(told.life):
+            is_first = self._goes_on and len(self.seen) == 1 and not self._writes.last_no
+            self.awaits_first_peer = False
+            if is_first or (seen is not None and start_of(seen.life) == start_of(told.life)):
                 self._writes.add_to_next(self._with_notes(self.standing))
                 self._has_news = True  # if there is no next write
             else:

@@ -168,6 +168,11 @@ class Snapshots:
         self._not_before_ms = until_ms
 
     @property
+    def making(self) -> Slot | None:
+        """Slot of the one whose pieces are being written."""
+        return None if self._picture is None else self._picture.slot
+
+    @property
     def next_bytes(self) -> int:
         """What the snapshots to come need on the disk before the last one goes: the state grows by what is logged at
         most, roughly."""

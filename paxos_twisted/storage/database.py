@@ -244,7 +244,7 @@ def tidy(connection: sqlite3.Connection, last: Last) -> list[tuple[int, int]]:
     Returns:
         (slot, index) of the pieces that are left.
     """
-    rows = f"FROM log WHERE seq < {last.first} OR seq > {last.seq}"
+    rows = f"FROM log WHERE seq < {min(last.first, last.seq)} OR seq > {last.seq}"  # row `last.seq` holds `last`
     pieces = f"FROM pieces WHERE slot <> {last.snapshot}"
     for found in (rows, pieces):
         # Usually there is nothing, and then nothing is written: a node can start on a full disk.

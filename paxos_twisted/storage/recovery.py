@@ -14,10 +14,11 @@ The rule: never forget a promise or a vote, never invent one. [Protocol-Aware Re
 
 from collections.abc import Iterable
 from typing import NamedTuple
+from zlib import crc32
 
 import msgspec
 
-from paxos_twisted.core.records import Bridge, Header, LogRecord, SnapshotTaken, is_about_views
+from paxos_twisted.core.records import Bridge, Header, LogRecord, SnapshotTaken, is_about_views, span_index
 from paxos_twisted.core.replicated import ReplicatedState, SnapshotError, digest_of, replay
 from paxos_twisted.core.standing import Standing
 from paxos_twisted.limits import LIMITS, Limits
@@ -147,16 +148,17 @@ def recover(stored: Stored, seal: Seal, limits: Limits = LIMITS) -> Recovered:
         standing = Standing() if stored.standing is None else seal.unseal_standing(stored.standing)
     except RotError as error:
         raise StorageCorrupt([f"the row that says whether the node may take part {error}"]) from error
-    snapshot, pieces, sentence = _read_snapshot(stored, last, seal)
+    found = {piece.index: piece for piece in stored.pieces if piece.slot == last.snapshot}
+    snapshot, pieces, sentence = _read_snapshot(stored.taken, found, last, seal)
     bridge = None
     if last.snapshot < standing.begins and not sentence:
         try:
-            bridge = seal.unseal_bridge(stored.bridge or b"")
+            bridge = _with_spans(seal.unseal_bridge(stored.bridge or b""), found)
         except RotError as error:
             snapshot, pieces = None, []
             sentence = f"what leads from the snapshot to this epoch {error}: a peer has to send a snapshot"
     log = _Log(last, seal, snapshot.slot if snapshot else NO_SLOT, limits)
-    log.read(stored.rows, stored.is_atomic)
+    log.read(stored.rows, stored.is_atomic, may_have_old=standing.epoch > 0)
     if log.fatal:
         raise StorageCorrupt(log.fatal)
     return Recovered(
@@ -194,8 +196,8 @@ class _Log:
         self._header: Header | None = None
         self._gone: list[int] = []  # unreadable records whose header is unreadable, too: one stretch of them
 
-    def read(self, rows: Iterable[tuple[int, bytes]], is_atomic: bool) -> None:
-        """Read all rows, up to `last` whatever comes."""
+    def read(self, rows: Iterable[tuple[int, bytes]], is_atomic: bool, *, may_have_old: bool) -> None:
+        """Read all rows, up to `last` whatever comes. `may_have_old`: those of an epoch before are no finding."""
         below, above = [], []
         for seq, row in rows:
             if seq < self.last.first:
@@ -213,7 +215,7 @@ class _Log:
         self._skip_to(self.last.seq + 1)
         if self.last.count:
             self._know_previous(self.last.header, "the row that names the last record")
-        if below:
+        if below and not may_have_old:
             self.findings.append(f"deleted {_many(below[0], below[-1])}: truncated before, but still there")
         if above and is_atomic:
             self.fatal.append(
@@ -269,21 +271,33 @@ class _Log:
             )
 
 
-def _read_snapshot(stored: Stored, last: Last, seal: Seal) -> tuple[SnapshotTaken | None, list[bytes], str]:
+def _with_spans(bridge: Bridge, found: dict[int, StoredPiece]) -> Bridge:
+    """The same with all its runs. `found`: the pieces of its snapshot, by index."""
+    runs: list[tuple[Slot, int, bytes]] = []
+    for number, crc in enumerate(bridge.spans):
+        piece = found.get(span_index(number))
+        if piece is None or crc32(piece.data) != crc:
+            raise RotError(f"has lost its span {number}")
+        runs += msgspec.msgpack.decode(piece.data, type=list[tuple[Slot, int, bytes]])
+    return msgspec.structs.replace(bridge, runs=(*runs, *bridge.runs), spans=())
+
+
+def _read_snapshot(
+    row: bytes | None, found: dict[int, StoredPiece], last: Last, seal: Seal
+) -> tuple[SnapshotTaken | None, list[bytes], str]:
     """Return the snapshot, its pieces, and what is wrong with it ("" when nothing is)."""
     if last.snapshot == NO_SLOT:
         return None, [], ""
     name = f"the snapshot of slot {last.snapshot}"
     meaning = "a peer has to send one before the node can serve"
-    if stored.taken is None:
+    if row is None:
         return None, [], f"{name} has lost its description: {meaning}"
     try:
-        taken = seal.unseal_taken(stored.taken)
+        taken = seal.unseal_taken(row)
     except RotError as error:
         return None, [], f"the description of {name} {error}: {meaning}"
     if taken.slot != last.snapshot:
         return None, [], f"{name} has the description of another one, of slot {taken.slot}: {meaning}"
-    found = {piece.index: piece for piece in stored.pieces if piece.slot == taken.slot}
     pieces: list[bytes] = []
     for index in range(taken.pieces):
         piece = found.get(index)

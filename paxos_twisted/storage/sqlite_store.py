@@ -46,6 +46,9 @@ from paxos_twisted.types import NodeId, Slot
 RETRY_S = 0.25
 """A full disk is tried again this often."""
 
+CALM_S = 0.25
+"""For so long after a bridge, nothing is deleted: clients wait for the first votes."""
+
 SPACE_CHECK_S = 1.0
 """Free space is looked at this often at most, unless much was written."""
 
@@ -119,6 +122,7 @@ class SqliteStore:
         self._is_closing = False
         self._space_checked = float("-inf")
         self._bytes_checked = 0  # written until then
+        self._calm_until = float("-inf")
         self._commit_s = 0.0  # how long the last commit took
         self._wal_pages = 0  # in the write-ahead file, as guessed
         # A guess at which it is copied into the database. Not at all nodes at once: others can still make a majority.
@@ -278,7 +282,7 @@ class SqliteStore:
     def _write_all(self) -> None:
         is_open = self._until_done(lambda: None)  # a disk that is full from the start is said to be
         while is_open:
-            while not (self._gathered or self._is_closing or (self._planner.has_leftovers and self._queue.empty())):
+            while not (self._gathered or self._is_closing or self._may_tidy()):
                 try:
                     self._take(self._queue.get(timeout=max(self._space_check_s, self._retry_s)))
                 except Empty:  # with little room no write may come, so none would find that there is more again
@@ -290,6 +294,9 @@ class SqliteStore:
             is_open = self._commit()  # else closed while the disk was full
         self._connection.close()  # the last connection: SQLite copies the write-ahead file into the database
         self._lock.release()
+
+    def _may_tidy(self) -> bool:
+        return self._planner.has_leftovers and self._queue.empty() and monotonic() >= self._calm_until
 
     def _take(self, item: Write | _Read | None) -> None:
         if item is None:
@@ -320,10 +327,12 @@ class SqliteStore:
         while gathered and (not size or size + gathered[0].size <= COMMIT_BYTES_MAX):
             writes.append(gathered.popleft())
             size += writes[-1].size
-        transaction = self._planner.plan(writes, time_ns() // 1_000_000)
+        transaction = self._planner.plan(writes, time_ns() // 1_000_000, may_delete=monotonic() >= self._calm_until)
         if not self._until_done(lambda: self._write(transaction)):
             return False
         self.durable_seq = transaction.seq
+        if transaction.bridge:
+            self._calm_until = monotonic() + CALM_S
         self._bytes_out += size
         self._writes_out += len(writes)
         if transaction.write_no:

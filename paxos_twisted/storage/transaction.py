@@ -14,6 +14,7 @@ from paxos_twisted.core.records import (
     SnapshotTaken,
     Truncated,
     size_of_values,
+    span_index,
 )
 from paxos_twisted.core.standing import Standing
 from paxos_twisted.storage.recovery import Recovered
@@ -104,7 +105,7 @@ class Planner:
         """Something is still to be deleted, in the next commits."""
         return bool(self._leftovers) or not self._prefix.is_done
 
-    def plan(self, writes: Iterable[Write], date_ms: int = 0) -> Transaction:
+    def plan(self, writes: Iterable[Write], date_ms: int = 0, *, may_delete: bool = True) -> Transaction:
         """Plan the next commit: these writes, and one portion of what may be deleted. Plans are committed in order."""
         transaction = Transaction()
         rows, seal, append = transaction.rows, self.seal.seal, self._prefix.append
@@ -138,18 +139,19 @@ class Planner:
             transaction.write_no = write.number
         self.seq, self._header = seq, header
         transaction.seq = seq
-        if not self._prefix.is_done:
+        may_delete = may_delete and not transaction.bridge  # clients wait for it
+        if may_delete and not self._prefix.is_done:
             transaction.delete_rows = self._prefix.next_portion(2 * transaction.size)
-        if self._leftovers:
+        if may_delete and self._leftovers:
             piece = next(iter(self._leftovers))
             del self._leftovers[piece]
             transaction.delete_pieces.append(piece)
-        last = Last(seq, header, seq - self._prefix.deleted, self.snapshot, self._date_ms)
+        last = Last(seq, header, seq - self._prefix.gone, self.snapshot, self._date_ms)
         transaction.last = self.seal.seal_last(last)
         return transaction
 
     def _add_piece(self, transaction: Transaction, piece: SnapshotPiece) -> None:
-        if piece.slot < self._lowest:
+        if piece.slot < self._lowest and not (piece.index <= span_index(0) and piece.slot == self.snapshot):
             return
         if not piece.index:  # one is in the making at a time: with its first piece the one before is given up
             self._delete([slot for slot in self._pieces if slot not in (piece.slot, self.snapshot)])
@@ -174,12 +176,12 @@ class Planner:
     def _cross(self, transaction: Transaction, bridge: Bridge, seq: int) -> None:
         self._lowest = self._begins = bridge.standing.begins
         assert bridge.snapshot == self.snapshot < self._begins, f"no bridge from snapshot {self.snapshot}"
+        assert self._pieces.get(self.snapshot, set()) >= set(map(span_index, range(len(bridge.spans)))), "a span lacks"
         if bridge.formats is not None:
             self.seal = Seal(*self.seal.about[1:], bridge.formats[1])
             transaction.about = seal_about(self.seal.about)
         transaction.bridge = self.seal.seal_bridge(bridge)
         transaction.standing = self.seal.seal_standing(bridge.standing)
-        transaction.delete_rows = seq
         self._prefix.clear(seq)
 
     def _delete(self, slots: Iterable[Slot]) -> None:

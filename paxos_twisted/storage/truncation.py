@@ -25,13 +25,14 @@ class _Block:
 class Prefix:
     """The rows of the log from the oldest kept one on, in blocks of at most `rows_max` rows."""
 
-    __slots__ = ("_blocks", "_goal", "_rows_max", "deleted")
+    __slots__ = ("_blocks", "_cleared", "_goal", "_rows_max", "deleted")
 
     def __init__(self, first: int = 1, rows_max: int = LIMITS.truncate_rows) -> None:
         self._rows_max = rows_max
         self.deleted = first - 1
         """Rows up to this number are deleted, or may be as soon as the caller likes. Never goes down."""
         self._goal = self.deleted  # rows up to here may go; deleted <= _goal
+        self._cleared = 0
         self._blocks: deque[_Block] = deque()
 
     def append(self, seq: int, header: Header, size: int) -> None:
@@ -63,9 +64,13 @@ class Prefix:
             self._goal = max(self._goal, min(block.last, before - 1))
 
     def clear(self, last: int) -> None:
-        """All rows go at once; `last` is the number of the last one."""
-        self.deleted = self._goal = last
-        self._blocks.clear()
+        """All rows stop to count at once; `last` is the number of the last one. They are deleted in portions, too."""
+        self._cleared = self._goal = last
+
+    @property
+    def gone(self) -> int:
+        """Rows up to this number do not count."""
+        return max(self.deleted, self._cleared)
 
     @property
     def is_done(self) -> bool:

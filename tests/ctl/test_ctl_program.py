@@ -179,7 +179,7 @@ def test_the_second_step_of_a_change_looks_at_the_nodes_again(
 
     monkeypatch.setattr(member_commands, "all_statuses", all_statuses)
     monkeypatch.setattr(member_commands, "_ask", ask)
-    for step in "_check_addresses", "_take_snapshots":
+    for step in "_check_addresses", "_prepare":
         monkeypatch.setattr(member_commands, step, lambda *_: None)
     done = CliRunner().invoke(main.cli, ["members", "set", "--wait", "10m", "--config", str(path)])
     assert (orders, done.exit_code, text in done.stderr) == ([[1, 2, 3, 4, 5]], code, True), done.stderr

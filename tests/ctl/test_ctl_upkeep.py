@@ -38,6 +38,8 @@ class Nodes:
         self.orders: list[list[MemberStatus]] = []
         self.dies_at: dict[str, list[int]] = {}
         """Who dies when such an order is given."""
+        self.writing: list[int] = []
+        """Whose snapshot never ends."""
 
     def run(self, *members: MemberStatus) -> None:
         for one in members:
@@ -63,7 +65,7 @@ class Nodes:
             self.orders.append(body["members"])
             entered = {"epoch": 1, "members": body["members"], "ready": True, "learner": None}
             self.at = {at: replace(one, **entered) for at, one in self.at.items()}
-        return {"slot": -1}
+        return {"is_ready": api.node not in self.writing}
 
     def type(self, words: str) -> Result:
         return CliRunner(env={"COLUMNS": "999"}).invoke(main.cli, [*words.split(), "--config", str(self.config)])
@@ -149,9 +151,21 @@ def test_nothing_is_ordered_when_the_new_majority_has_died_during_the_preparatio
     nodes.run(member(1))
     nodes.learn(2)
     nodes.learn(3)
-    nodes.dies_at["snapshot"] = [2, 3]
+    nodes.dies_at["prepare"] = [2, 3]
     assert "of the new members only 1 answer" in nodes.change("set").stderr
     assert not nodes.orders
+
+
+@pytest.mark.parametrize(("writing", "is_changed"), [([2], True), ([1], False), ([2, 3], False)])
+def test_a_change_waits_for_the_snapshots_of_the_leader_and_a_majority(
+    nodes: Nodes, writing: list[int], is_changed: bool
+) -> None:
+    nodes.run(member(1), member(2), member(3))
+    nodes.at = {at: replace(one, leader=1) for at, one in nodes.at.items()}
+    nodes.learn(3, identity="new disk")
+    nodes.writing = writing
+    done = nodes.change("set")
+    assert (bool(nodes.orders), "still writes its state" in done.stderr) == (is_changed, not is_changed), done.stderr
 
 
 def test_a_node_that_dies_in_the_step_is_named(nodes: Nodes) -> None:

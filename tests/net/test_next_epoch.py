@@ -17,11 +17,13 @@ from net_support import (
     rejection,
 )
 
+from paxos_twisted.address import Address
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, BankOp
 from paxos_twisted.core.command import Command
 from paxos_twisted.formats import NEWEST
 from paxos_twisted.limits import NODES_MAX, REDIAL_MAX_S
 from paxos_twisted.net.arrivals import HOLD_S
+from paxos_twisted.net.early import EARLY_S
 from paxos_twisted.net.peers import KEPT_S, LATER_S, PACE_S
 from paxos_twisted.types import NO_NODE, ClientId, NodeId
 from paxos_twisted.wire.handshake import PeerWelcome, Rejected
@@ -295,3 +297,38 @@ def test_clients_are_let_in_and_told_nothing_until_the_next_members_serve(is_in_
     shell.turn.soon()
     shell.clock.advance(0 if is_in_time else HOLD_S)
     assert len(shell.requests.taken) == 1
+
+
+FOUR = NodeId(4)
+
+
+def connect_early(shell: Shell) -> bool:
+    return shell.links.early.connect({FOUR: Address("127.0.0.1", 7104)}, 1)
+
+
+@pytest.mark.parametrize("has_left", [False, True])
+def test_connections_that_were_made_early_carry_the_first_greetings(has_left: bool) -> None:
+    shell, _, _ = started()
+    assert not connect_early(shell)
+    to = shell.sockets.attempts[-1].succeed()
+    assert connect_early(shell)
+    if has_left:
+        leave(shell)
+    of = shell.accept_peer(FOUR, epoch=1)
+    assert (to.written, of.written) == ([], [])
+    leave(shell)
+    arrive(shell, members=(ME, TWO, FOUR), first=(1, 2, 4))
+    shell.clock.advance(EARLY_S)
+    assert (to.heard(), of.heard()) == ([encode(shell.links.local.hello_to(FOUR))], [encode(PeerWelcome(NEWEST, ME))])
+    assert shell.links.links[FOUR].is_up
+    assert not (to.is_half_closed or of.is_aborted or FOUR in dialled(shell))
+
+
+def test_early_connections_are_for_one_epoch_and_end_if_it_does_not_come() -> None:
+    shell, _, _ = started()
+    connect_early(shell)
+    to, of = shell.sockets.attempts[-1].succeed(), shell.accept_peer(FOUR, epoch=1)
+    assert rejection(shell.accept_peer(FOUR, epoch=2)) == rejection(shell.accept_peer(NodeId(5), epoch=1)) == "epoch"
+    shell.clock.advance(EARLY_S)
+    assert to.is_half_closed and of.is_aborted
+    assert rejection(shell.accept_peer(FOUR, epoch=1)) == "epoch"

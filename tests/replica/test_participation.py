@@ -401,6 +401,28 @@ def test_a_member_that_stays_may_speak_after_one_introduction() -> None:
     assert one.part.speaks_with(TWO)
 
 
+@pytest.mark.parametrize("has_voted", [False, True])
+def test_only_the_first_note_of_a_node_that_brings_none_goes_with_its_first_vote(has_voted: bool) -> None:
+    town = Town(*MEMBERS)
+    town.cross(*MEMBERS)
+    town.stop(*MEMBERS)
+    for directory in town.directories.values():
+        directory.standing = msgspec.structs.replace(directory.standing, peers=())
+    town.start(ONE, goes_on=True, is_disk_stuck=True)
+    one = town.nodes[ONE]
+    assert one.part.awaits_first_peer
+    one.write(int(has_voted))
+    town.start(TWO, goes_on=True)
+    assert (town.friends(ONE), one.part.awaits_first_peer) == ([] if has_voted else [TWO], False)
+    one.write(1)
+    one.is_disk_stuck = False
+    one.sync()
+    assert [seen.node for seen in one.directory.standing.peers] == [TWO]
+    one.is_disk_stuck = True
+    town.start(THREE, goes_on=True)
+    assert town.friends(ONE) == [TWO]
+
+
 def test_a_start_in_the_next_epoch_is_noted_down_first() -> None:
     town = Town(*MEMBERS)
     town.cross(*MEMBERS, is_disk_stuck=True)

@@ -11,12 +11,15 @@ import pytest
 from paxos_twisted.apps.kv.state_machine import KeyValueStore, Put
 from paxos_twisted.core.command import Command
 from paxos_twisted.core.multipaxos import MultiPaxos, Settings
-from paxos_twisted.core.records import Record, SnapshotPiece, SnapshotTaken
+from paxos_twisted.core.records import Bridge, Record, SnapshotPiece, SnapshotTaken
 from paxos_twisted.core.replicated import ReplicatedState
+from paxos_twisted.core.standing import Standing
 from paxos_twisted.core.transfer import SnapshotRequest
 from paxos_twisted.limits import LIMITS, SNAPSHOT_ROOM_BYTES, Limits
 from paxos_twisted.replica import snapshots as snapshots_module
+from paxos_twisted.replica.bridge import cross
 from paxos_twisted.replica.driver import TICK_MS, Driver
+from paxos_twisted.replica.spans import PREPARED_MS
 from paxos_twisted.types import ClientId, NodeId, Slot
 
 VALUE = b"v" * 60_000
@@ -115,6 +118,56 @@ def test_a_disk_that_stalls_is_not_given_ever_more_pieces() -> None:
         node.tick()
     assert node.is_taken
     assert sum(node.pieces) > 100 * len(VALUE)
+
+
+def work(node: Node, ticks: int) -> None:
+    for _ in range(ticks):
+        node.put()
+        node.tick()
+        node.confirm()
+
+
+@pytest.mark.parametrize("snapshot_every", [10**9, 30], ids=["one snapshot", "more of them"])
+def test_a_prepared_node_has_little_left_to_write_however_much_clients_have_written(
+    monkeypatch: pytest.MonkeyPatch, snapshot_every: int
+) -> None:
+    monkeypatch.setattr("paxos_twisted.replica.tail.TAIL_BYTES_MAX", 10 * len(VALUE))
+    node = Node(keys=40, snapshot_every=snapshot_every)
+    assert not node.driver.preparation.renew()
+    work(node, 100)
+    assert node.driver.preparation.renew()
+    assert cross(node.driver, Standing(epoch=1)) is not None
+    bridge = node.records[-1]
+    assert isinstance(bridge, Bridge)
+    assert len(bridge.runs) <= 2
+    spans = [
+        one for one in node.records if type(one) is SnapshotPiece and one.slot == bridge.snapshot and one.index < 0
+    ]
+    runs = [*(run for span in spans for run in msgspec.msgpack.decode(span.data)), *bridge.runs]
+    assert [slot for slot, _, _ in runs] == list(range(bridge.snapshot + 1, node.driver.state.applied + 1))
+    assert len(spans) == len(bridge.spans) > 10
+
+
+def test_spans_end_when_nobody_orders_the_change() -> None:
+    node = Node(keys=1)
+    node.driver.preparation.renew()
+    work(node, 10)
+    node.now_ms += PREPARED_MS
+    node.records.clear()
+    work(node, 10)
+    assert not node.pieces
+
+
+def test_a_disk_that_stalls_is_not_given_ever_more_spans() -> None:
+    node = Node(keys=1, limits=Limits(window_bytes=5 * len(VALUE)))
+    node.driver.snapshots.take_soon()
+    work(node, 50)
+    node.driver.preparation._from = node.driver.snapshots.base or Slot(0)
+    node.driver.preparation._until_ms = node.now_ms + PREPARED_MS
+    node.records.clear()
+    for _ in range(10):
+        node.tick()
+    assert 0 < sum(node.pieces) < 7 * len(VALUE)
 
 
 def test_nodes_that_apply_the_same_take_their_snapshots_one_after_the_other() -> None:

@@ -13,10 +13,13 @@ from stores import PIECES as ROWS
 
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp, BankResult
 from paxos_twisted.core.command import Command, Seal, Seat
+from paxos_twisted.core.engine import DecidedRun
 from paxos_twisted.core.records import Bridge, Promised, SnapshotTaken
 from paxos_twisted.core.replicated import ReplicatedState, digest_of
 from paxos_twisted.core.standing import Standing, standing_in
 from paxos_twisted.formats import NEWEST, OLDEST
+from paxos_twisted.limits import Limits
+from paxos_twisted.replica.spans import Spans
 from paxos_twisted.storage import database, directory
 from paxos_twisted.storage.directory import FirstState, create, enter_epoch, place_of, standing_of
 from paxos_twisted.storage.sqlite_store import SqliteStore
@@ -134,6 +137,45 @@ def test_the_first_snapshot_of_the_epoch_replaces_the_bridge(tmp_path: Path) -> 
     store.close()
     found = recovered_from(tmp_path)
     assert (found.newest, found.bridge, found.findings) == (taken(19), None, [])
+
+
+@pytest.mark.parametrize(
+    "damage", ["", "DELETE FROM pieces WHERE idx = -2", "UPDATE pieces SET data = x'90' WHERE idx < 0"]
+)
+def test_a_bridge_needs_all_its_spans(tmp_path: Path, damage: str) -> None:
+    spans, runs = Spans(Slot(9), Limits(piece_bytes=1)), [DecidedRun(Slot(slot), 1, b"x") for slot in (10, 11, 12)]
+    early, late, _ = (spans.take(runs) for _ in range(3))
+    assert early and late
+    *pieces, whole = snapshot(9)
+    store = new_store(tmp_path)
+    store.write(early, *pieces, whole)
+    store.write(late, msgspec.structs.replace(BRIDGE, spans=tuple(spans.sums[:2])))
+    store.close()
+    with closing(sqlite3.connect(tmp_path / directory.DATABASE, isolation_level=None)) as connection:
+        connection.execute(damage)
+    found = recovered_from(tmp_path)
+    assert (found.bridge and found.bridge.runs, found.snapshot_lost) == (
+        (None, 19) if damage else (((10, 1, b"x"), (11, 1, b"x"), *BRIDGE.runs), None)
+    )
+
+
+@pytest.mark.parametrize("is_tidy", [False, True])
+def test_the_old_log_is_deleted_after_the_step_and_never_counts_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_tidy: bool
+) -> None:
+    monkeypatch.setattr("paxos_twisted.storage.sqlite_store.CALM_S", 0 if is_tidy else 1e9)
+    store = new_store(tmp_path)
+    store.write(*map(voted, range(0, 10_000, 10)), *snapshot(9))
+    store.write(BRIDGE)
+    store.write(*snapshot(19))
+    if is_tidy:
+        store.wait_until_tidy()
+    store.close()
+    with closing(sqlite3.connect(tmp_path / directory.DATABASE)) as connection:
+        assert connection.execute("SELECT count(*) FROM log").fetchone() == (0 if is_tidy else 1000,)
+    for _ in range(2):  # the first start deletes, too
+        found = recovered_from(tmp_path)
+        assert (found.records, found.findings, found.newest, found.last_seq) == ([], [], taken(19), 1000)
 
 
 def test_what_a_learner_has_written_counts_only_with_its_bridge(tmp_path: Path) -> None:

@@ -180,7 +180,8 @@ class SimEpochs:
             return True
         self._machine.driver = None
         standing = msgspec.structs.replace(driver.participation.go_on(standing), begins=state.applied)
-        cross_as_learner(driver, draft.taken, draft.runs, standing, (draft.format, state.application.format))
+        formats = draft.format, state.application.format
+        cross_as_learner(driver, draft.taken, draft.spans, draft.runs, standing, formats)
         enter = partial(self._enter_epoch, before, standing, None, leader=seal.leader)
         self._crossing = driver.writes.last_no, self._if_alive(enter)
         return True

@@ -56,7 +56,7 @@ class SimLearner(Learner):
         engine, application = cluster.subject.name, cluster.workload.name
         rest: Any = dict.fromkeys(("settings", "snapshot_every", "session_expiry", "state_mib", "members"))
         shared = Shared(cluster=cluster.name, engine=engine, application=application, **rest)
-        super().__init__(machine.node, shared, self._pages_at)
+        super().__init__(machine.node, shared, self._pages_at, cluster.limits)
         self._cluster = cluster
         self._machine = machine
 

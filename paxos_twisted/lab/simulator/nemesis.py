@@ -429,7 +429,8 @@ class Nemesis:
             members = sorted(self._rng.sample(members, len(members) - 2))
         healthy = [node for node in members if node in cluster.live()]
         if len(healthy) > len(members) // 2:
-            cluster.operator.set_members(members)
+            cluster.operator.prepare()
+            self._scheduler.after(int(self._rng.random() * 500), lambda: cluster.operator.set_members(members))
 
     def _versions(self) -> None:
         cluster = self.cluster

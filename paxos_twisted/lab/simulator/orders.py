@@ -20,6 +20,11 @@ class Operator:
     def __init__(self, cluster: "Cluster") -> None:
         self._cluster = cluster
 
+    def prepare(self) -> None:
+        """As `paxosctl members` does first: the members write most of their bridges."""
+        for machine in self._cluster.nodes.values():
+            machine.ask(lambda driver: driver.preparation.renew())
+
     def set_members(self, members: Sequence[NodeId], format_no: int = 0) -> None:
         """As `paxosctl members set`: let the data directories be members that these nodes have now; with a format, as
         `upgrade`. Asked again until it is decided."""

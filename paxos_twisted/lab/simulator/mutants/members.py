@@ -21,7 +21,6 @@ from paxos_twisted.lab.simulator.node import SimNode
 from paxos_twisted.replica import participation
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.storage.directory import FirstState, first_state
-from paxos_twisted.storage.transaction import Planner
 from paxos_twisted.storage.truncation import Prefix
 from paxos_twisted.types import NodeId, Slot
 
@@ -253,8 +252,6 @@ def _without_bridges(put: Any) -> None:
 )
 def _old_votes_stay(put: Any) -> None:
     """Each change of members begins a new epoch, with a new log. Here nodes keep the votes of the old one."""
-    cross = Planner._cross
-    put(Planner, "_cross", lambda self, transaction, bridge, seq: cross(self, transaction, bridge, 0))
     put(Prefix, "clear", lambda self, last: None)
 
 
