@@ -53,6 +53,7 @@ def _behind_a_seal(put: Any) -> None:
 @mutant(
     "seal-ends-no-run",
     "A seal ends the log also in the middle of commands that were decided together.",
+    200,
     scenario="members-change-multipaxos",
     harm="A node applies commands that stand behind the seal. Others stop before them, and have another state.",
 )
@@ -293,6 +294,7 @@ def _all_skip_phase1(put: Any) -> None:
 @mutant(
     "pb-first-view-of-all",
     "All nodes have the same first view, also those that have missed the seal.",
+    200,
     scenario="first-primary-falls",
     engine="primary-backup",
 )
