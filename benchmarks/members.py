@@ -2,7 +2,7 @@
 
     python -m benchmarks.members [--engine multipaxos] [--sizes 3,5,7,3] [--accounts 0] [--turns 10] [--slow-disk] …
 
-One client deposits without a pause, over encrypted connections. In each turn, each engine gets a new cluster. paxosctl
+One client writes without a pause, over encrypted connections. In each turn, each engine gets a new cluster. paxosctl
 upgrades its format, gives it one number of members after the other, and moves the leader in between. The tables show
 the longest time between two answers: in the step itself, and from the start of the command until half a second after
 its end. The latter includes snapshots, and the handshakes of new members. A command that changes nothing shows
@@ -15,9 +15,11 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from functools import partial
 from itertools import pairwise
 from math import inf
 from statistics import quantiles
+from typing import Any
 
 import click
 from paxos_twisted_client.library.connect import connect
@@ -26,7 +28,9 @@ from rich.table import Table
 
 from benchmarks.options import COUNT
 from benchmarks.running import scratch
-from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp
+from paxos_twisted.apps.bank.state_machine import DEPOSIT, BankOp
+from paxos_twisted.apps.kv.state_machine import Put
+from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.clock import date_ns
 from paxos_twisted.core.registry import ENGINES
 from paxos_twisted.core.replicated import ReplicatedState
@@ -53,13 +57,14 @@ STEP_S = 0.25
 LOAD = "--bench", "--requests=100000000", "--clients=8", "--outstanding=32", "--no-progress"
 
 
-def fill(cluster: LocalCluster, accounts: int) -> None:
-    """Let a cluster that has not run begin with so many accounts, in the oldest format."""
-    bank, shared = Bank(), cluster.config.shared
-    for account in range(1, accounts + 1):
-        bank.apply(BankOp(DEPOSIT, account, 100), 0)
-    state = ReplicatedState(bank, shared.session_expiry, is_ordered=ENGINES[shared.engine].is_ordered)
-    state.applied, bank.format = Slot(0), OLDEST
+def fill(cluster: LocalCluster, accounts: int, value_bytes: int) -> None:
+    """Let a cluster that has not run begin with so many accounts or values, in the oldest format."""
+    shared = cluster.config.shared
+    application = APPLICATIONS[shared.application].state_machine()
+    for number in range(1, accounts + 1):
+        application.apply(Put(str(number), bytes(value_bytes)) if value_bytes else BankOp(DEPOSIT, number, 100), 0)
+    state = ReplicatedState(application, shared.session_expiry, is_ordered=ENGINES[shared.engine].is_ordered)
+    state.applied, application.format = Slot(0), OLDEST
     first, made = first_state(state), {}
     for node in cluster.config.nodes:
         shutil.rmtree(node.data_dir)
@@ -91,21 +96,23 @@ def measure(cluster: LocalCluster, sizes: list[int]) -> dict[str, tuple[float, f
         cluster.start(*new)
         cluster.until(have_learned, READY_S, "the new nodes do not catch up")
 
-    with connect(cluster.config_path, "bank") as bank, ThreadPoolExecutor(1) as operator:
+    application: Any = cluster.config.shared.application
+    with connect(cluster.config_path, application) as client, ThreadPoolExecutor(1) as operator:
+        write = partial(client.deposit, 1, 1) if application == "bank" else partial(client.put, "key", "value")
 
-        def deposit_for(seconds: float) -> Iterator[float]:
+        def write_for(seconds: float) -> Iterator[float]:
             end = time.monotonic() + seconds
             while time.monotonic() < end:
-                bank.deposit(1, 1)
+                write()
                 yield time.monotonic()
 
         def step(*words: object) -> tuple[float, float]:
-            answers = list(deposit_for(SETTLE_S))[-1:]
+            answers = list(write_for(SETTLE_S))[-1:]
             command = operator.submit(upkeep.paxosctl, cluster.config_path, *words)
             while not command.done():
-                answers += deposit_for(0.01)
+                answers += write_for(0.01)
             command.result()
-            return longest(cluster, [*answers, *deposit_for(AFTER_S)])
+            return longest(cluster, [*answers, *write_for(AFTER_S)])
 
         def change(old: int, new: int) -> tuple[float, float]:
             others = nodes[-max(old, new) : -min(old, new)]
@@ -147,26 +154,32 @@ def odd_numbers(text: str) -> list[int]:
 @click.option("--engine", "engines", type=click.Choice(list(ENGINES)), multiple=True, help="Default: all of them.")
 @click.option("--sizes", default="3,5,7,3", show_default=True, type=odd_numbers, metavar="N,N…", help="Of the cluster.")
 @click.option("--accounts", default=0, show_default=True, type=click.IntRange(0), help="The size of the state.")
+@click.option("--value-bytes", default=0, type=click.IntRange(0, 65536), help="Accounts are such values of the store.")
 @click.option("--turns", default=10, show_default=True, type=COUNT, help="Measurements of each kind.")
 @click.option("--slow-disk", is_flag=True, help=f"Each write takes {SLOW_MS} ms longer.")
 @click.option("--load", is_flag=True, help="Other clients write as fast as they can.")
-def main(engines: Sequence[str], sizes: list[int], accounts: int, turns: int, slow_disk: bool, load: bool) -> None:
+def main(
+    engines: Sequence[str], sizes: list[int], accounts: int, value_bytes: int, turns: int, slow_disk: bool, load: bool
+) -> None:
     """Measure how long a client waits for a change of members, and for a hand-over."""
     engines = engines or list(ENGINES)
+    application, words = ("kv", (*LOAD, "--reads=0", f"--value-size={value_bytes}")) if value_bytes else ("bank", LOAD)
     waits: dict[str, dict[str, list[tuple[float, float]]]] = defaultdict(lambda: defaultdict(list))
     for engine in [*engines] * turns:
         with (
             scratch() as place,
-            LocalCluster.create(place / "cluster", f=max(sizes) // 2, engine=engine) as cluster,
+            LocalCluster.create(
+                place / "cluster", f=max(sizes) // 2, engine=engine, application=application
+            ) as cluster,
             ExitStack() as others,
         ):
-            fill(cluster, accounts)
+            fill(cluster, accounts, value_bytes)
             if slow_disk:
                 cluster.harms.update(dict.fromkeys(cluster.config.members, SLOW))
             cluster.start()
             cluster.wait_ready()
             if load:
-                others.enter_context(ClientRun("bankclient", LOAD, cluster.config_path, place / "load"))
+                others.enter_context(ClientRun(f"{application}client", words, cluster.config_path, place / "load"))
             for name, wait in measure(cluster, sizes).items():
                 waits[name][engine].append(wait)
     for part, title in enumerate(("in the step itself", "in the whole command")):

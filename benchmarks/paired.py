@@ -26,7 +26,7 @@ from benchmarks.turn import TROUBLE, WARM_UP
 from benchmarks.versus import chosen
 
 SHOWN: Final = (VALUES[P50], VALUES[CPU], VALUES[THROUGHPUT])
-COLUMNS: Final = ("system", "p50 ms", "server µs", "commands/s", "ours / theirs: p50", "server CPU", "commands/s")
+COLUMNS: Final = ("system", "p50 ms", "server µs", "commands/s", "ours / theirs: p50", "server CPU", "throughput")
 
 
 def rows_of(titles: list[str], turns: list[list[Measurement]]) -> list[tuple[str, ...]]:
