@@ -170,7 +170,7 @@ class Arrivals:
             self._taking_in, self._left = self._turn.turns, self._limits.price_open
             before = shares.greedy
             shares.compare(self._turn.now)
-            if shares.greedy not in (before, NOBODY):  # he may have sent work for minutes before anybody knew
+            if shares.greedy not in (before, NOBODY):  # what he has sent so far may be minutes of work
                 self._line.move(shares.greedy, greedy_line)
         elif shares.used:  # only behind the flush: before it, what is decided but not yet applied counts as done
             shares.on_flushed(requests.open_price)
@@ -178,7 +178,7 @@ class Arrivals:
         while self._arrived or self._line.frames or (share > 0 and greedy_line.frames):
             room = -PRICE_FOR_LITTLE if self._hold is not None and self.is_held else requests.room
             must_wait = bool(self._line.frames) or room <= 0 or self._left <= 0
-            if must_wait or shares.greedy != NOBODY or greedy_line.frames:
+            if must_wait or shares.greedy != NOBODY or greedy_line.frames:  # no request overtakes an older one there
                 self._stand_in_line(everybody=must_wait)
             if self._left <= 0:
                 self._turn.soon()
