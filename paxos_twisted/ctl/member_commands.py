@@ -28,8 +28,10 @@ from paxos_twisted.observe.node_api import (
     TIMEOUT_S,
     LearnerStatus,
     MemberStatus,
+    NobodyListens,
     NodeApi,
     NodeError,
+    NodeRefused,
     NodeStatus,
     all_statuses,
     ask_all,
@@ -387,21 +389,30 @@ def _progress(learner: LearnerStatus | None) -> str:
 
 
 def _prepare(apis: dict[NodeId, NodeApi], newest: NodeStatus, wanted: list[MemberStatus], deadline: float) -> None:
-    """The nodes write snapshots now, so that clients need not wait for that. Nobody waits for one that does not answer,
-    and only half of the time for a minority without the leader."""
-    order, half = {"epoch": newest.epoch, "members": wanted}, (time.monotonic() + deadline) / 2
+    """The nodes write snapshots now, so that clients need not wait for that. A minority without the leader gets half
+    of the time that is left. The others get nearly all of it."""
+    order, begun = {"epoch": newest.epoch, "members": wanted}, time.monotonic()
     while True:
         answers = ask_all(apis.values(), lambda api: api.order("prepare", order))
-        busy = [node for node, one in answers.items() if isinstance(one, dict) and not one.get("is_ready")]
+        busy = [node for node, one in answers.items() if _is_busy(one)]
         can_do_without = 2 * (len(apis) - len(busy)) > len(wanted) and newest.leader not in busy
-        if not busy or (can_do_without and time.monotonic() >= half):
+        used_s, left_s = time.monotonic() - begun, deadline - time.monotonic()
+        if not busy or (can_do_without and used_s >= left_s):
             return
-        if time.monotonic() >= deadline:
+        if used_s >= 9 * left_s:
+            why = answers[busy[0]] if isinstance(answers[busy[0]], NodeError) else "it has no recent snapshot yet"
             fail(
-                f"node {busy[0]} still writes its state. Nothing was changed; type it again with a longer --wait",
+                f"node {busy[0]}: {why}. Nothing was changed; type it again with a longer --wait",
                 EXIT_UNKNOWN,
             )
         time.sleep(LOOK_S)
+
+
+def _is_busy(answer: Any) -> bool:
+    """One that is silent may only have much to do."""
+    if isinstance(answer, NodeError):
+        return not isinstance(answer, NobodyListens | NodeRefused)
+    return not answer.get("is_ready")
 
 
 def _change(

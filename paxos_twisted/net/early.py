@@ -32,8 +32,8 @@ class EarlyConnections:
         self._timer: DelayedCall | None = None
         self._fresh_until_s = 0.0
 
-    def connect(self, addresses: Mapping[NodeId, Address], epoch: int) -> bool:
-        """Dial these peers of an epoch, unless that was done just now. Returns whether all attempts have ended."""
+    def connect(self, addresses: Mapping[NodeId, Address], epoch: int) -> None:
+        """Dial these peers of an epoch, unless that was done just now."""
         now_s, old = self._clock.seconds(), {peer: link.address for peer, link in self.links.items()}
         if (addresses, epoch) != (old, self._epoch) or now_s >= self._fresh_until_s:
             self._close()
@@ -42,7 +42,6 @@ class EarlyConnections:
             for link in self.links.values():
                 link.connect_early()
             self._timer = self._clock.callLater(EARLY_S, self._close)
-        return not any(link.is_early for link in self.links.values())
 
     def expects(self, hello: PeerHello) -> bool:
         """Whether one of them greets, who has got to that epoch first."""

@@ -92,8 +92,7 @@ class PeerLink:
         """The longest pause between two dials."""
         self.trouble = ""
         """Why there is no connection to the peer; empty when there is one."""
-        self.is_early = False
-        """`connect_early` has neither succeeded nor failed yet."""
+        self._is_early = False  # see `connect_early`
         self._bytes_of_past_streams = 0
         self._local = local
         self._sockets = sockets
@@ -157,7 +156,7 @@ class PeerLink:
 
     def connect_early(self) -> None:
         """Dial once, and say nothing: the connection is for a link of the next epoch."""
-        self.is_early = True
+        self._is_early = True
         self._dial()
         self.phase = Phase.STOPPED
 
@@ -183,7 +182,7 @@ class PeerLink:
         is up stays open, for the next epoch. No other one may: the answer to an old greeting could still come."""
         is_kept = keeps and self.is_up and not self._is_kept
         self.phase = Phase.STOPPED
-        self._stream, self.is_early = None, False
+        self._stream, self._is_early = None, False
         self._cancel_timer()
         if is_kept:
             return
@@ -203,8 +202,7 @@ class PeerLink:
         """The connection can be written to."""
         connection = self._connection
         assert connection is not None
-        if self.is_early:
-            self.is_early = False
+        if self._is_early:
             return
         if self.phase is Phase.STOPPED:  # stopped while the connection was being made
             connection.abort()
@@ -217,7 +215,7 @@ class PeerLink:
 
     def on_failed(self, reason: Failure) -> None:
         """There is no connection."""
-        self._connector, self.reason, self.is_early = None, "", False
+        self._connector, self.reason = None, ""
         if self.phase is Phase.STOPPED:
             return
         self._note_trouble(why(reason))
@@ -274,7 +272,7 @@ class PeerLink:
         if self._connection is not None:
             self._bytes_of_past_streams += self._connection.bytes_out
         self._connection = self._connector = self._stream = None
-        self._is_kept = self.is_early = False
+        self._is_kept = False
         if self.phase is Phase.STOPPED:
             return
         if was_up:

@@ -185,16 +185,16 @@ class Epochs(Service):
         return self.learner.status
 
     def prepare(self, parts: Parts, epoch: int, seats: tuple[Seat, ...]) -> bool:
-        """This epoch is to begin soon: write what can be written now, and connect. Returns whether that is done."""
+        """This epoch is to begin soon: write what can be written now, and connect. Returns whether that is written."""
         driver, learner = parts.driver, self.learner
         founders = driver.participation.standing.founders
         before = founders or [(seat.node, seat.identity) for seat in learner.seats]
         first, needed = first_majority(before, seats), needed_learners(before, seats)
         others = first if driver.node in needed else needed if driver.node in first else []
         addresses = {one.node: parse_address(one.address) for one in seats if one.node in {*others} - {driver.node}}
-        is_connected = parts.links.early.connect(addresses, epoch)
+        parts.links.early.connect(addresses, epoch)
         if founders:
-            return (not driver.participation.takes_part or driver.preparation.renew()) and is_connected
+            return not driver.participation.takes_part or driver.preparation.renew()
         now_s = self._node.reactor.seconds()
         is_wanted, draft = learner.wants_snapshot, learner.draft  # in this order: its thread may begin one just now
         # Not beside a restored backup: the disk keeps only a newer snapshot.
@@ -204,7 +204,7 @@ class Epochs(Service):
             self._look_anew(0)
         self._prepared_until_s = now_s + PREPARED_MS / 1000
         self._needed_until_s = self._prepared_until_s if driver.node in needed else 0.0
-        return is_connected and not (can_write and (is_wanted or draft is None or draft.taken is None))
+        return not (can_write and (is_wanted or draft is None or draft.taken is None))
 
     @property
     def _has_more_pieces(self) -> bool:

@@ -29,8 +29,8 @@ RIGHTS: Final = {
 }
 """What each order needs."""
 
-SHOWS: Final = ("watch", "audit", "archive", "prepare")
-"""Orders that change nothing that counts and are given again and again: they are not written down."""
+SHOWS: Final = ("watch", "audit", "archive")
+"""Orders that change nothing and are given again and again: they are not written down."""
 
 TELLS_DATA: Final = ("watch", "backup", "archive")
 """Orders whose answers hold data of the application."""
@@ -59,6 +59,7 @@ class Guard:
         self.audit = audit
         self._parts = parts
         self._learned = learned
+        self._prepared: object = None  # the last such order: it is repeated many times
 
     def check(self, who: Who | None, token: str, order: str) -> None:
         """Whether somebody may give this order, or LOOK.
@@ -91,6 +92,10 @@ class Guard:
         """Write an order down."""
         if order in SHOWS or (order == "users" and not about):
             return
+        if order == "prepare":
+            before, self._prepared = self._prepared, (who, address, about, outcome)
+            if before == self._prepared:
+                return
         first = sorted(about, key=lambda name: name not in ("kind", "name"))  # nothing long pushes them out
         shown = {name: about[name] for name in first if about[name] and name not in UNTOLD}
         words = " ".join((order, *(f"{name}={msgspec.json.encode(shown[name]).decode()}" for name in shown)))

@@ -60,7 +60,7 @@ class Draft:
     @property
     def has_more(self) -> bool:
         """There is something to write."""
-        return self.taken is None or self._runs_bytes >= self._limits.piece_bytes
+        return self.taken is None or (self.taken.slot != NO_SLOT and self._runs_bytes >= self._limits.piece_bytes)
 
     def add(self, run: DecidedRun) -> bool:
         """The next commands. False: there are so many now that a new snapshot is better."""

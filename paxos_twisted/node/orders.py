@@ -187,12 +187,15 @@ class Orders:
         for some seconds. It is to be repeated until all answer {"is_ready": true}.
 
         Raises:
+            Refusal: this member is in another epoch.
             ValueError: the order is not complete.
         """
         epoch, seats = order.pop("epoch", None), _seats_of(order.pop("members", None))
         if type(epoch) is not int:
             raise ValueError("this order takes epoch and members")
         parts = self._running(order)
+        if parts.driver.participation.standing.founders and epoch != parts.driver.state.epoch:
+            raise Refusal(f"node {parts.driver.node} is in epoch {parts.driver.state.epoch}")
         return {"is_ready": self._epochs is None or self._epochs.prepare(parts, epoch + 1, seats)}
 
     def members(self, order: dict[str, Any]) -> dict[str, Any]:

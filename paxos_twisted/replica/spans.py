@@ -38,6 +38,8 @@ class Spans:
 
     def take(self, runs: list[DecidedRun]) -> SnapshotPiece | None:
         """Make the next span of the first of these runs, and remove them; None: there are too few for that."""
+        if self.slot == NO_SLOT:  # the disk keeps no such snapshot
+            return None
         size = 0
         for count, run in enumerate(runs, 1):
             size += len(run.body)
@@ -56,12 +58,12 @@ def plain(runs: Sequence[DecidedRun]) -> tuple[tuple[Slot, int, bytes], ...]:
 
 
 class Preparation:
-    """A member expects a seal: it takes a snapshot, and writes spans behind it and behind each later one."""
+    """A member expects a seal: it writes spans behind a recent snapshot, and behind each later one."""
 
     def __init__(self, driver: "Driver") -> None:
         self._driver = driver
         self._spans: dict[Slot, Spans] = {}  # by their snapshots: the durable one, and the one in the making
-        self._from = NO_SLOT  # the snapshot has this slot at least
+        self._from = NO_SLOT  # what was applied when it began
         self._until_ms = 0
         self._unsaved_bytes = 0
 
@@ -70,10 +72,13 @@ class Preparation:
         driver, snapshots = self._driver, self._driver.snapshots
         if driver.now_ms >= self._until_ms:
             self._from = driver.state.applied
-            snapshots.take_soon()
         self._until_ms = driver.now_ms + PREPARED_MS
-        is_taken = (NO_SLOT if snapshots.newest is None else snapshots.newest.slot) >= self._from
-        return is_taken or bool(driver.lack) or not self._has_room
+        self.on_tick()
+        if not self._spans:
+            snapshots.take_soon()
+        has_all = driver.state.applied == (NO_SLOT if snapshots.newest is None else snapshots.newest.slot)
+        spans = None if snapshots.base is None else self._spans.get(snapshots.base)
+        return has_all or not self._has_room or (spans is not None and self._is_near(spans.last))
 
     def behind(self, slot: Slot) -> Spans:
         """What is written behind a snapshot; perhaps nothing."""
@@ -82,13 +87,27 @@ class Preparation:
     def on_tick(self) -> None:
         """Write what was decided since the last one."""
         driver, snapshots = self._driver, self._driver.snapshots
-        if driver.now_ms >= self._until_ms and not self._spans:
+        is_on = driver.now_ms < self._until_ms and self._has_room
+        if not (is_on or self._spans):
             return
-        slots = [slot for slot in (snapshots.base, snapshots.making) if slot is not None and slot != NO_SLOT]
-        self._spans = {slot: self.behind(slot) for slot in slots if slot in self._spans or slot >= self._from}
-        if driver.now_ms < self._until_ms and self._has_room:
-            for spans in self._spans.values():
+        self._spans = {
+            slot: self.behind(slot)
+            for slot in (snapshots.base, snapshots.making)
+            if slot is not None and (slot in self._spans or (is_on and self._is_recent(slot)))
+        }
+        for slot, spans in list(self._spans.items()):
+            if not driver.tail.has_all_behind(spans.last):
+                del self._spans[slot]
+            elif is_on:
                 self._write(spans)
+
+    def _is_recent(self, slot: Slot) -> bool:
+        """Whether spans behind this snapshot are less work than a new one."""
+        return slot != NO_SLOT and (slot >= self._from or slot == self._driver.snapshots.making or self._is_near(slot))
+
+    def _is_near(self, slot: Slot) -> bool:
+        runs = self._driver.tail.since(slot)
+        return runs is not None and sum(len(run.body) for run in runs) <= self._driver.limits.run_bytes
 
     @property
     def _has_room(self) -> bool:

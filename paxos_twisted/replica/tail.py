@@ -104,9 +104,13 @@ class Tail:
         """The last slot of which it knows."""
         return _end(self._runs[-1]) if self._runs else self._after
 
+    def has_all_behind(self, slot: Slot) -> bool:
+        """Whether all runs behind a slot are still here."""
+        return slot >= self._after
+
     def since(self, slot: Slot) -> list[DecidedRun] | None:
-        """All runs behind a slot; None: they are not here any more."""
-        if slot < self._after:
+        """These runs; None: they are not."""
+        if not self.has_all_behind(slot):
             return None
         return [run for _, run in self._runs[bisect_right(self._runs, slot, key=_end) :]]
 

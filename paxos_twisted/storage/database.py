@@ -238,18 +238,18 @@ def _blob(value: object) -> bytes | None:
     return value if value is None or type(value) is bytes else b""
 
 
-def tidy(connection: sqlite3.Connection, last: Last) -> list[tuple[int, int]]:
-    """Delete what a recovery has judged away: rows that do not count, and pieces of unfinished or replaced snapshots.
-
-    Returns:
-        (slot, index) of the pieces that are left.
-    """
+def tidy(connection: sqlite3.Connection, last: Last) -> None:
+    """Delete what a recovery has judged away: rows that do not count, pieces of unfinished or replaced snapshots."""
     rows = f"FROM log WHERE seq < {min(last.first, last.seq)} OR seq > {last.seq}"  # row `last.seq` holds `last`
     pieces = f"FROM pieces WHERE slot <> {last.snapshot}"
     for found in (rows, pieces):
-        # Usually there is nothing, and then nothing is written: a node can start on a full disk.
+        # Usually there is nothing, and then nothing is written.
         if connection.execute(f"SELECT EXISTS (SELECT 1 {found})").fetchone() != (0,):
             connection.execute(f"DELETE {found}")
+
+
+def piece_names(connection: sqlite3.Connection) -> list[tuple[int, int]]:
+    """Return (slot, index) of all pieces."""
     return connection.execute("SELECT slot, idx FROM pieces").fetchall()
 
 

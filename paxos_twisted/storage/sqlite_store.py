@@ -12,9 +12,9 @@ The thread never touches anything of the reactor's, and the reactor never calls 
 
 import sqlite3
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from threading import Thread
@@ -57,6 +57,16 @@ class _Read(NamedTuple):
     slot: Slot
     piece: int
     then: Callable[[bytes | None], None]
+
+
+@contextmanager
+def _unless_full() -> Iterator[None]:
+    """For what can be done later: a node can start on a full disk."""
+    try:
+        yield
+    except sqlite3.Error as error:
+        if not is_full(error):
+            raise
 
 
 class SqliteStore:
@@ -258,26 +268,21 @@ class SqliteStore:
             if terms is not None and self._terms is not None:
                 check_terms(path, terms, self._terms)
             if terms is None and self._terms is not None:
-                self._note_terms(seal.seal_terms(self._terms))
-            old_pieces = database.tidy(self._connection, recovered.last)
+                with _unless_full():
+                    self._connection.execute(database.SET_META, ("terms", seal.seal_terms(self._terms)))
+            with _unless_full():
+                database.tidy(self._connection, recovered.last)
             self._measure()
             has_room = self.metrics.free_bytes > DISK_RESERVE_BYTES + 3 * database.WAL_PAGES * database.PAGE_BYTES
             is_awaited = recovered.standing.epoch > 0 and not recovered.last.count  # an epoch begins
             if has_room and not is_awaited:
                 database.grow_wal(self._connection, path / WAL)
-            self._planner = Planner(seal, recovered, old_pieces)
+            self._planner = Planner(seal, recovered, database.piece_names(self._connection))
             self.place = place_of(path / DATABASE)
             self.durable_seq = recovered.last_seq
             sync_directory(path)
             given_up.pop_all()
         return recovered
-
-    def _note_terms(self, row: bytes) -> None:
-        try:
-            self._connection.execute(database.SET_META, ("terms", row))
-        except sqlite3.Error as error:
-            if not is_full(error):  # a node can start on a full disk: the next start notes them down
-                raise
 
     def _write_all(self) -> None:
         is_open = self._until_done(lambda: None)  # a disk that is full from the start is said to be

@@ -18,7 +18,15 @@ from paxos_twisted.ctl import archive, backup_commands, main
 from paxos_twisted.ctl.command_line import Settings
 from paxos_twisted.ctl.replay import read_backup
 from paxos_twisted.formats import NEWEST
-from paxos_twisted.observe.node_api import DiskStatus, LearnerStatus, MemberStatus, NodeApi, NodeRefused, NodeStatus
+from paxos_twisted.observe.node_api import (
+    DiskStatus,
+    LearnerStatus,
+    MemberStatus,
+    NobodyListens,
+    NodeApi,
+    NodeRefused,
+    NodeStatus,
+)
 from paxos_twisted.storage.backup import Head, stream
 from paxos_twisted.types import NodeId
 
@@ -59,7 +67,8 @@ class Nodes:
         return self.at[str(api.address)]
 
     def order(self, api: NodeApi, name: str, body: Mapping[str, Any]) -> Any:
-        self.status(api)
+        if str(api.address) not in self.at:
+            raise NobodyListens("nobody listens there")
         self.at = {at: one for at, one in self.at.items() if one.node not in self.dies_at.get(name, ())}
         if name == "members":
             self.orders.append(body["members"])
@@ -165,7 +174,7 @@ def test_a_change_waits_for_the_snapshots_of_the_leader_and_a_majority(
     nodes.learn(3, identity="new disk")
     nodes.writing = writing
     done = nodes.change("set")
-    assert (bool(nodes.orders), "still writes its state" in done.stderr) == (is_changed, not is_changed), done.stderr
+    assert (bool(nodes.orders), "has no recent snapshot" in done.stderr) == (is_changed, not is_changed), done.stderr
 
 
 def test_a_node_that_dies_in_the_step_is_named(nodes: Nodes) -> None:

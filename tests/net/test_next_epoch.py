@@ -302,16 +302,16 @@ def test_clients_are_let_in_and_told_nothing_until_the_next_members_serve(is_in_
 FOUR = NodeId(4)
 
 
-def connect_early(shell: Shell) -> bool:
-    return shell.links.early.connect({FOUR: Address("127.0.0.1", 7104)}, 1)
+def connect_early(shell: Shell) -> None:
+    shell.links.early.connect({FOUR: Address("127.0.0.1", 7104)}, 1)
 
 
 @pytest.mark.parametrize("has_left", [False, True])
 def test_connections_that_were_made_early_carry_the_first_greetings(has_left: bool) -> None:
     shell, _, _ = started()
-    assert not connect_early(shell)
+    connect_early(shell)
     to = shell.sockets.attempts[-1].succeed()
-    assert connect_early(shell)
+    connect_early(shell)
     if has_left:
         leave(shell)
     of = shell.accept_peer(FOUR, epoch=1)

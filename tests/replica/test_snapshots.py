@@ -148,6 +148,16 @@ def test_a_prepared_node_has_little_left_to_write_however_much_clients_have_writ
     assert len(spans) == len(bridge.spans) > 10
 
 
+def test_a_recent_snapshot_is_enough() -> None:
+    node = Node(keys=1)
+    node.driver.snapshots.take_soon()
+    work(node, 10)
+    node.records.clear()
+    assert node.driver.preparation.renew()
+    work(node, 10)
+    assert not node.is_taken
+
+
 def test_spans_end_when_nobody_orders_the_change() -> None:
     node = Node(keys=1)
     node.driver.preparation.renew()
@@ -161,10 +171,9 @@ def test_spans_end_when_nobody_orders_the_change() -> None:
 def test_a_disk_that_stalls_is_not_given_ever_more_spans() -> None:
     node = Node(keys=1, limits=Limits(window_bytes=5 * len(VALUE)))
     node.driver.snapshots.take_soon()
-    work(node, 50)
-    node.driver.preparation._from = node.driver.snapshots.base or Slot(0)
-    node.driver.preparation._until_ms = node.now_ms + PREPARED_MS
+    work(node, 15)
     node.records.clear()
+    node.driver.preparation.renew()
     for _ in range(10):
         node.tick()
     assert 0 < sum(node.pieces) < 7 * len(VALUE)

@@ -4,11 +4,12 @@ import shutil
 import sqlite3
 from contextlib import closing
 from pathlib import Path
+from typing import Any
 from unittest.mock import Mock
 
 import msgspec
 import pytest
-from stores import NODE, new_store, recovered_from, snapshot, taken, voted
+from stores import NODE, Store, new_store, recovered_from, snapshot, sqlite_error, taken, voted
 from stores import PIECES as ROWS
 
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp, BankResult
@@ -176,6 +177,25 @@ def test_the_old_log_is_deleted_after_the_step_and_never_counts_again(
     for _ in range(2):  # the first start deletes, too
         found = recovered_from(tmp_path)
         assert (found.records, found.findings, found.newest, found.last_seq) == ([], [], taken(19), 1000)
+
+
+def test_a_node_starts_on_a_full_disk_that_still_has_the_old_log(tmp_path: Path) -> None:
+    class Full(sqlite3.Connection):
+        def execute(self, sql: str, *more: Any) -> sqlite3.Cursor:
+            if sql.startswith("DELETE FROM log"):
+                raise sqlite_error("database or disk is full", sqlite3.SQLITE_FULL)
+            return super().execute(sql, *more)
+
+    store = new_store(tmp_path)
+    store.write(voted(0), voted(10), *snapshot(9), BRIDGE)
+    store.close()
+    store = Store(tmp_path, connection=Full)
+    assert store.open().records == []
+    store.close()
+
+
+def test_no_span_is_written_without_a_snapshot() -> None:
+    assert Spans(NO_SLOT, Limits(piece_bytes=1)).take([DecidedRun(Slot(0), 1, b"x")]) is None
 
 
 def test_what_a_learner_has_written_counts_only_with_its_bridge(tmp_path: Path) -> None:
