@@ -298,7 +298,8 @@ def _set(
         names = ", ".join(map(str, there))
         click.echo(f"first the members become {names}: so those with the data stay a majority", err=True)
     try:
-        _prepare(there, newest, step, deadline)
+        leaving = {NodeId(node): settings.api(config, members[node]) for node in with_data if node not in there}
+        _prepare(leaving | there, newest, step, deadline)
         _change(config, settings, statuses, step, wanted, len(there), deadline, newest.format)
         if step != wanted:
             _set(settings, config, _look(settings, config, named, deadline), deadline, named, nodes)
@@ -390,12 +391,13 @@ def _progress(learner: LearnerStatus | None) -> str:
 
 def _prepare(apis: dict[NodeId, NodeApi], newest: NodeStatus, wanted: list[MemberStatus], deadline: float) -> None:
     """The nodes write snapshots now, so that clients need not wait for that. A minority without the leader gets half
-    of the time that is left. The others get nearly all of it."""
+    of the time that is left. The others get nearly all of it; those that leave get none."""
     order, begun = {"epoch": newest.epoch, "members": wanted}, time.monotonic()
     while True:
         answers = ask_all(apis.values(), lambda api: api.order("prepare", order))
-        busy = [node for node, one in answers.items() if _is_busy(one)]
-        can_do_without = 2 * (len(apis) - len(busy)) > len(wanted) and newest.leader not in busy
+        needed = [NodeId(one.node) for one in wanted if one.node in answers]
+        busy = [node for node in needed if _is_busy(answers[node])]
+        can_do_without = 2 * (len(needed) - len(busy)) > len(wanted) and newest.leader not in busy
         used_s, left_s = time.monotonic() - begun, deadline - time.monotonic()
         if not busy or (can_do_without and used_s >= left_s):
             return

@@ -36,7 +36,10 @@ AGAIN_S: Final = 5.0
 """The whole state is fetched so often at most: it costs the member that gives it."""
 
 PIECES_AT_ONCE: Final = 16
-"""After so many pieces of its snapshot a learner looks what is new."""
+"""After so many pieces of its snapshot a learner looks what is new; after more, if clients write more meanwhile."""
+
+ROOM: Final = 3
+"""A learner keeps its snapshot until the commands behind it are so many times a full log and the state."""
 
 log = Logger()
 
@@ -54,7 +57,7 @@ class Draft:
         self._limits = limits
         self._picture = state.photograph()
         self._pieces = 0
-        self._room_bytes = 2 * limits.log_kept_bytes  # for commands; twice as much as members allow for a snapshot
+        self._room_bytes = ROOM * limits.log_kept_bytes
         self._runs_bytes = 0
 
     @property
@@ -72,13 +75,14 @@ class Draft:
     def next_pieces(self) -> list[SnapshotPiece]:
         """Some more, to be written in this order; spans, too."""
         picture, pieces = self._picture, list[SnapshotPiece]()
-        while self.taken is None and len(pieces) < PIECES_AT_ONCE:
+        count = max(PIECES_AT_ONCE, min(self._runs_bytes, self._limits.window_bytes) // self._limits.piece_bytes)
+        while self.taken is None and len(pieces) < count:
             if (data := picture.next_piece()) is None:
                 self.taken = SnapshotTaken(picture.slot, self._pieces, picture.digest())
             else:
                 pieces.append(SnapshotPiece(picture.slot, self._pieces, data))
                 self._pieces += 1
-                self._room_bytes += len(data)
+                self._room_bytes += ROOM * len(data)
         size = 0
         while size < self._limits.window_bytes and (span := self.spans.take(self.runs)):
             pieces.append(span)

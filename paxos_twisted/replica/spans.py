@@ -100,6 +100,7 @@ class Preparation:
                 del self._spans[slot]
             elif is_on:
                 self._write(spans)
+        snapshots.is_spanned = is_on and bool(self._spans)
 
     def _is_recent(self, slot: Slot) -> bool:
         """Whether spans behind this snapshot are less work than a new one."""

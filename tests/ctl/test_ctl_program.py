@@ -142,6 +142,7 @@ def test_of_two_operators_the_one_who_loses_is_told(config: Path, monkeypatch: p
     members = [MemberStatus(node, "") for node in (1, 2, 3)]
     looks = [cluster(n1=status(1, epoch=epoch, members=members)) for epoch in (1, 1, 0)]
     monkeypatch.setattr(member_commands, "all_statuses", lambda apis: looks.pop())
+    monkeypatch.setattr(member_commands, "_prepare", lambda *_: None)
     done = CliRunner().invoke(main.cli, ["members", "remove", "2", "3", "--config", str(config)])
     assert (done.exit_code, done.stderr.partition(":")[0]) == (1, "somebody else has changed the members meanwhile")
 

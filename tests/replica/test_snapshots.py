@@ -127,15 +127,16 @@ def work(node: Node, ticks: int) -> None:
         node.confirm()
 
 
-@pytest.mark.parametrize("snapshot_every", [10**9, 30], ids=["one snapshot", "more of them"])
+@pytest.mark.parametrize(("log_kept_bytes", "count"), [(LIMITS.log_kept_bytes, 1), (len(VALUE), 3)])
 def test_a_prepared_node_has_little_left_to_write_however_much_clients_have_written(
-    monkeypatch: pytest.MonkeyPatch, snapshot_every: int
+    monkeypatch: pytest.MonkeyPatch, log_kept_bytes: int, count: int
 ) -> None:
     monkeypatch.setattr("paxos_twisted.replica.tail.TAIL_BYTES_MAX", 10 * len(VALUE))
-    node = Node(keys=40, snapshot_every=snapshot_every)
+    node = Node(keys=40, snapshot_every=30, limits=Limits(log_kept_bytes=log_kept_bytes))
     assert not node.driver.preparation.renew()
     work(node, 100)
     assert node.driver.preparation.renew()
+    assert sum(isinstance(record, SnapshotTaken) for record in node.records) == count
     assert cross(node.driver, Standing(epoch=1)) is not None
     bridge = node.records[-1]
     assert isinstance(bridge, Bridge)
@@ -145,7 +146,7 @@ def test_a_prepared_node_has_little_left_to_write_however_much_clients_have_writ
     ]
     runs = [*(run for span in spans for run in msgspec.msgpack.decode(span.data)), *bridge.runs]
     assert [slot for slot, _, _ in runs] == list(range(bridge.snapshot + 1, node.driver.state.applied + 1))
-    assert len(spans) == len(bridge.spans) > 10
+    assert len(spans) == len(bridge.spans) > 0
 
 
 def test_a_recent_snapshot_is_enough() -> None:
