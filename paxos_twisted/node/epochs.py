@@ -209,7 +209,7 @@ class Epochs(Service):
     @property
     def _has_more_pieces(self) -> bool:
         learner = self.learner
-        is_wanted, draft = learner.wants_snapshot, learner.draft  # in this order, too
+        is_wanted, draft = learner.wants_snapshot, learner.draft  # in the same order
         return learner.has_state and (is_wanted or (draft is not None and draft.has_more))
 
     def since_ms(self) -> dict[str, int]:

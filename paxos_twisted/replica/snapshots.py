@@ -86,7 +86,7 @@ class Snapshots:
         self.is_short = False
         """This disk is nearly full, or those of a majority are; but it still writes. The driver says so."""
         self.is_spanned = False
-        """The members change soon, and this one will do for that: the next one can wait longer. Told, too."""
+        """The members change soon, so the next snapshot may wait longer. `Preparation` says so."""
         self._node = node
         self._engine = engine
         self._own_part = own_part
