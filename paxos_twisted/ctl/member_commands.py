@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Collection
+from itertools import combinations
 from typing import Any, NoReturn
 
 import click
@@ -76,6 +77,8 @@ def members(settings: Settings, action: str, nodes: tuple[int, ...], wait: float
         deadline = time.monotonic() + wait
         named = {"set": config.members, "add": nodes, "replace": nodes[1:]}.get(action, ())
         statuses = _look(settings, config, named, deadline - wait / 2)
+        if apart := _apart(statuses):
+            fail(f"{apart}. Nothing was changed")
         if action == "upgrade":
             _upgrade(settings, config, statuses, deadline)
         else:
@@ -121,6 +124,21 @@ def _newest(statuses: Statuses) -> NodeStatus:
     return max(seen, key=lambda status: (status.epoch, status.applied, any(one.identity for one in status.members)))
 
 
+def _apart(statuses: Statuses) -> str:
+    """A sentence if nodes were started with different files, and each group has begun a cluster; else empty."""
+    seen = [one for one in statuses.values() if isinstance(one, NodeStatus)]
+    seen = [one for one in seen if one.learner is None and one.role != "forgotten"]
+    for one, other in combinations(seen, 2):
+        ours, theirs = ({member.identity for member in status.members} - {""} for status in (one, other))
+        is_same_time = one.rescue == other.rescue and (one.epoch == other.epoch or (one.ready and other.ready))
+        if is_same_time and ours and theirs and not ours & theirs:
+            return (
+                f"node {one.node} and node {other.node} belong to two clusters of the same name. Stop the nodes of the "
+                "one that you give up, empty their data directories, and start them with this file"
+            )
+    return ""
+
+
 def _show(settings: Settings, config: Config, statuses: Statuses) -> NoReturn:
     newest = _newest(statuses)
     learners = {
@@ -164,6 +182,8 @@ def _show(settings: Settings, config: Config, statuses: Statuses) -> NoReturn:
     size = len(newest.members)
     console.print(f"epoch {newest.epoch}: {size} member{'s' * (size > 1)}, {may_fail} of them may fail\n")
     console.print(table)
+    if apart := _apart(statuses):
+        console.print(f"\nBut {apart}.")
     said = [statuses.get(node) for node in members]
     if newest.epoch and not any(isinstance(one, NodeStatus) or one is STARTING for one in said):
         console.print("\nNone of these members answers. They may have changed since: try a newer configuration.")
@@ -237,7 +257,7 @@ def _set(
     if len({status.rescue for status in serving}) > 1:
         rescued = ", ".join(str(status.node) for status in serving if status.rescue == newest.rescue)
         fail(
-            f"two clusters run: node {rescued} since its rescue, and the old one, which may have newer data. Stop the "
+            f"two clusters run: node {rescued} since its rescue, and another one, which may have newer data. Stop the "
             "nodes of the one that you give up. Nothing was changed"
         )
     members = {member.node: member for member in newest.members}
@@ -268,6 +288,12 @@ def _set(
     if {*wanted} == {*newest.members} and not shut_out:
         _wait_for_majority(settings, config, newest, deadline)
         click.echo("nothing to do: these are the members", err=True)
+        if not newest.epoch:
+            click.echo(
+                "They began this cluster themselves, and have taken over nothing from other nodes. To move a cluster, "
+                "keep its members in the file until the new nodes are members",
+                err=True,
+            )
         return
     able = set(up) - shut_out
     staying = [member.node for member in wanted if member.node in able and known.get(member.node) == member.identity]
@@ -378,6 +404,8 @@ def _lack(status: NodeStatus | NodeError) -> str:
         return str(status)
     if status.is_starting:
         return "it reads its log"
+    if status.learner is not None and len(status.members) == 1:
+        return "its file names no other node: start it with this one"
     if status.disk.state == "full":
         return "its disk is full"
     return "" if status.learner is None or status.learner.is_caught_up else _progress(status.learner)

@@ -303,8 +303,9 @@ class PeerLinks:
         if self.connections.clock.seconds() >= until_s:
             return ""
         return (
-            f"node {node} has data of this cluster that this node lacks. If disks were lost, stop all nodes, empty the "
-            f"new data directories, and type: paxosctl rescue {node}. To begin without that data, stop node {node}"
+            f"node {node} has data of this cluster that this node lacks. If this node's disk is new, empty it, start "
+            "the node with the newest file, and type: paxosctl members set. If a majority of the disks is lost, type: "
+            f"paxosctl rescue {node}. To begin without that data, stop node {node}"
         )
 
     def rejections(self) -> list[str]:

@@ -54,7 +54,7 @@ class Nodes:
             self.at[one.http] = status(one.node, identity=one.identity, members=list(members))
 
     def learn(self, node: int, **more: Any) -> None:
-        usual = {"identity": f"disk {node}", "members": [member(node)], "learner": CAUGHT_UP, "ready": False}
+        usual = {"identity": f"disk {node}", "members": [member(1), member(node)], "learner": CAUGHT_UP, "ready": False}
         self.at[member(node).http] = status(node, 0, **(usual | more))
 
     def start(self, node: int) -> None:
@@ -131,6 +131,22 @@ def test_members_are_followed_through_several_changes(nodes: Nodes) -> None:
     assert nodes.type("members").stdout.count("follower") == 3
 
 
+@pytest.mark.parametrize("words", ["set", "replace 2 3", "upgrade"])
+@pytest.mark.parametrize("epoch", [0, 2])
+def test_a_node_that_has_begun_a_cluster_of_its_own_changes_nothing(nodes: Nodes, words: str, epoch: int) -> None:
+    nodes.run(member(1), member(2), member(4))
+    nodes.at = {at: replace(one, epoch=epoch) for at, one in nodes.at.items()}
+    nodes.at[member(3).http] = status(3, 1000, identity="disk 3", members=[member(3)])
+    done = nodes.change(words)
+    assert (done.exit_code, "two clusters of the same name" in done.stderr, nodes.orders) == (1, True, [])
+    assert "two clusters of the same name" in nodes.type("members").stdout
+
+
+def test_new_nodes_that_know_only_each_other_are_said_to_have_taken_over_nothing(nodes: Nodes) -> None:
+    nodes.run(member(1), member(2), member(3))
+    assert "have taken over nothing" in nodes.change("set").stderr
+
+
 def test_two_lost_disks_of_three_need_a_rescue(nodes: Nodes) -> None:
     members = [member(1), member(2), member(3)]
     nodes.at[member(3).http] = status(3, -1, ready=False, leader=-1, identity="disk 3", members=members)
@@ -144,6 +160,7 @@ def test_two_lost_disks_of_three_need_a_rescue(nodes: Nodes) -> None:
     ("wrong", "why"),
     [
         ({"disk": DiskStatus("full")}, "node 3: its disk is full"),
+        ({"members": [member(3)]}, "node 3: its file names no other node"),
         ({"members": [member(3, port=9000)]}, "node 3 has the address 127.0.0.1:9003 in its own file"),
         ({"cluster": "other"}, "it belongs to cluster other"),
     ],
