@@ -148,6 +148,17 @@ class Machines:
         """The client's machine has to ask again who has the address."""
         _ip("-n", f"{self.name}-{CLIENT}", "neighbour", "flush", "all")
 
+    def holder(self) -> int:
+        """Who has the address, once that is one machine. While it moves there may be two, or none."""
+        found: list[int] = []
+
+        def is_one() -> bool:
+            found[:] = self.holders()
+            return len(found) == 1
+
+        until(is_one, f"not one machine has the address{self.logs()}")
+        return found[0]
+
     def client(self) -> "subprocess.Popen[str]":
         """A bankclient that is told the floating address and nothing else, and takes commands through a pipe."""
         start = "from paxos_twisted.programs import bankclient; bankclient()"
@@ -197,7 +208,7 @@ def machines(network: Machines) -> Machines:
     """With nodes that move the address."""
     for node in NODES:
         network.start(node, "--first-start", *hooks())
-    until(lambda: len(network.holders()) == 1, f"nobody has the address{network.logs()}")
+    network.holder()
     return network
 
 
@@ -218,7 +229,7 @@ def deposits(client: "subprocess.Popen[str]", count: int, *, moves: bool = False
 
 
 def test_a_client_is_served_at_the_same_address_when_the_leader_is_killed(machines: Machines) -> None:
-    (old,) = machines.holders()
+    old = machines.holder()
     with machines.client() as client:
         held = deposits(client, 20)
         machines.kill(old)
@@ -235,7 +246,7 @@ def test_a_client_is_served_at_the_same_address_when_the_leader_is_killed(machin
 
 
 def test_a_client_is_served_at_the_same_address_when_the_leader_is_cut_off(machines: Machines) -> None:
-    (old,) = machines.holders()
+    old = machines.holder()
     with machines.client() as client:
         held = deposits(client, 20)
         machines.set_cable(old, "down")
@@ -258,8 +269,7 @@ def test_keepalived_moves_the_address_as_well(network: Machines) -> None:
     for node in NODES:
         network.start(node, "--first-start", "--http", "0.0.0.0:7201")
         network.keep_alive(node, config)
-    until(lambda: len(network.holders()) == 1, f"nobody has the address{network.logs()}")
-    (old,) = network.holders()
+    old = network.holder()
     with network.client() as client:
         held = deposits(client, 20)
         network.kill(old)
