@@ -65,6 +65,11 @@ class Draft:
         """There is something to write."""
         return self.taken is None or (self.taken.slot != NO_SLOT and self._runs_bytes >= self._limits.piece_bytes)
 
+    @property
+    def is_ahead(self) -> bool:
+        """So much is to be written that the learner waits for its disk. Else the bridge would grow with the load."""
+        return self.has_more and self._runs_bytes >= self._limits.window_bytes
+
     def add(self, run: DecidedRun) -> bool:
         """The next commands. False: there are so many now that a new snapshot is better."""
         self.runs.append(run)
@@ -144,8 +149,12 @@ class Learner:
 
     @property
     def is_following(self) -> bool:
-        """Its last question was answered."""
-        return self._state is not None and not self._failures
+        """Its last question was answered, and it may ask the next one."""
+        return self._state is not None and not self._failures and self._may_ask
+
+    @property
+    def _may_ask(self) -> bool:
+        return not (self.is_stopped or ((draft := self.draft) is not None and draft.is_ahead))
 
     def begin(self, statuses: Sequence[NodeStatus], identity: str) -> None:
         """Fetch the state from a member that serves, if there is one. Rather not from the leader: it has most to do."""
@@ -194,11 +203,12 @@ class Learner:
         log.info("this node has the state after slot {slot}, and follows without a vote", slot=head.slot)
 
     def follow(self, identity: str, *, waits: bool) -> tuple[Seal, Learned | None] | None:
-        """Apply all that is new, or up to a seal, which is returned. If it names this data directory, the state is
-        given away with it. `waits`: if it has caught up, it makes a pause at the member that it asks."""
+        """Apply what is new, as far as the disk keeps up, or up to a seal, which is returned. If it names this data
+        directory, the state is given away with it. `waits`: if it has caught up, it makes a pause at the member that it
+        asks."""
         state = self._state
         assert state is not None
-        while not self.is_stopped and (passage := self._next(waits and self.status.is_caught_up)) is not None:
+        while self._may_ask and (passage := self._next(waits and self.status.is_caught_up)) is not None:
             for _, run in passage.runs:
                 replay(state, run.slot, run.count, run.body)
                 if (draft := self.draft) is not None and not draft.add(run):

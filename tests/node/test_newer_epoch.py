@@ -4,16 +4,22 @@ from math import inf
 from typing import Any
 from unittest.mock import MagicMock
 
+import msgspec
 import pytest
 
+from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp
 from paxos_twisted.config.config import make_config, parse
+from paxos_twisted.core.command import Command
+from paxos_twisted.core.engine import DecidedRun
+from paxos_twisted.core.replicated import ReplicatedState, replay
 from paxos_twisted.core.standing import Standing
+from paxos_twisted.limits import Limits
 from paxos_twisted.node import epochs
 from paxos_twisted.node.learner import Learner
 from paxos_twisted.observe.node_api import TIMEOUT_S, MemberStatus, NodeApi, NodeStatus, NodeUnreachable
 from paxos_twisted.replica.tail import Place
 from paxos_twisted.storage.archive import Passage
-from paxos_twisted.types import NO_SLOT, NodeId, Slot
+from paxos_twisted.types import NO_SLOT, ClientId, NodeId, Slot
 
 MEMBERS = [MemberStatus(node, f"db{node}:7101", "", f"disk {node}") for node in (1, 2, 3)]
 
@@ -97,6 +103,27 @@ def test_a_learner_waits_longer_only_if_nobody_answers(
 ) -> None:
     learner, waited = waits_of_a_learner(monkeypatch, *needs_s)
     assert (learner.status.is_caught_up, waited) == (is_caught_up, waits)
+
+
+def test_a_learner_follows_no_faster_than_it_writes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Else its bridge would have all that clients wrote meanwhile."""
+    limits = Limits(piece_bytes=50, window_bytes=500)
+    body = msgspec.msgpack.encode(Command(ClientId(7), 0, 1, 1, BankOp(DEPOSIT, 1, 10)))
+
+    def passage_behind(api: NodeApi, place: Place, *_: object, **__: object) -> Passage:
+        slot = Slot(place[1] + 1)
+        return Passage(*place, 0, [(0, DecidedRun(slot, 1, body))], slot == 1000, None)
+
+    monkeypatch.setattr("paxos_twisted.node.learner.passage_behind", passage_behind)
+    learner = Learner(NodeId(4), MagicMock(), MagicMock(), limits)
+    learner._state, learner._sources = ReplicatedState(Bank(), 10**6), [NodeApi(NodeId(1), None, 1)]
+    replay(learner._state, Slot(0), 1, body)
+    learner._place, learner.wants_snapshot = ("", Slot(0)), True
+    while not learner.status.is_caught_up:
+        learner.next_pieces()
+        learner.follow("disk 4", waits=False)
+        assert learner.draft is not None
+        assert len(learner.draft.runs) * len(body) < limits.window_bytes + len(body)
 
 
 def test_a_frozen_node_delays_the_search_for_a_source_only_a_little(monkeypatch: pytest.MonkeyPatch) -> None:
