@@ -82,9 +82,9 @@ def longest(cluster: LocalCluster, answers: list[float]) -> tuple[float, float]:
     return max((wait for is_in_step, wait in waits if is_in_step), default=0), max(wait for _, wait in waits)
 
 
-def measure(cluster: LocalCluster, sizes: list[int]) -> dict[str, tuple[float, float]]:
-    """The `longest` waits, by what was done. The nodes with the lowest ids go and come."""
-    waits, nodes = {}, cluster.config.members
+def measure(cluster: LocalCluster, sizes: list[int]) -> Iterator[tuple[str, tuple[float, float]]]:
+    """What was done, and its `longest` waits. The nodes with the lowest ids go and come."""
+    nodes, has_leader = cluster.config.members, ENGINES[cluster.config.shared.engine].is_ordered
 
     def renew(new: Sequence[NodeId]) -> None:
         def have_learned() -> bool:
@@ -114,24 +114,25 @@ def measure(cluster: LocalCluster, sizes: list[int]) -> dict[str, tuple[float, f
             command.result()
             return longest(cluster, [*answers, *write_for(AFTER_S)])
 
-        def change(old: int, new: int) -> tuple[float, float]:
-            others = nodes[-max(old, new) : -min(old, new)]
-            if new > old:
-                renew(others)
-            wait = step("members", "add" if new > old else "remove", *others)
-            if new < old:
-                cluster.stop(*others)
+        def shrink(old: int, new: int) -> tuple[float, float]:
+            wait = step("members", "remove", *nodes[-old:-new])
+            cluster.stop(*nodes[-old:-new])
             return wait
 
         if sizes[0] < len(nodes):
-            change(len(nodes), sizes[0])
-        waits["nothing"] = step("members", "show")
-        waits["upgrade"] = step("members", "upgrade")
+            shrink(len(nodes), sizes[0])
+        yield "nothing", step("members", "show")
+        yield "upgrade", step("members", "upgrade")
         for old, new in pairwise(sizes):
-            if old > 1 and ENGINES[cluster.config.shared.engine].is_ordered:
-                waits[f"hand-over among {old}"] = step("leader", "--move")
-            waits[f"from {old} to {new}"] = change(old, new)
-    return waits
+            if has_leader and old > 1:
+                yield f"hand-over among {old}", step("leader", "--move")
+            if new < old:
+                yield f"from {old} to {new}", shrink(old, new)
+                continue
+            renew(nodes[-new:-old])
+            if has_leader and old > 1:  # the same processes share the machine as in the change
+                yield f"hand-over among {old}, beside learners", step("leader", "--move")
+            yield f"from {old} to {new}", step("members", "add", *nodes[-new:-old])
 
 
 def spread(waits: list[float]) -> str:
@@ -180,7 +181,7 @@ def main(
             cluster.wait_ready()
             if load:
                 others.enter_context(ClientRun(f"{application}client", words, cluster.config_path, place / "load"))
-            for name, wait in measure(cluster, sizes).items():
+            for name, wait in measure(cluster, sizes):
                 waits[name][engine].append(wait)
     for part, title in enumerate(("in the step itself", "in the whole command")):
         caption = f"ms: median (middle half), most; {accounts:,} accounts"
