@@ -37,6 +37,9 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     """What the commands of a node's clients may cost that wait, are open, or are decided and not applied: who comes
     next waits for so much at most. The unit is the work of an ordinary command, about 10 µs (see `Application.price`):
     10 ms."""
+    price_slowed: int = 8
+    """What little requests may cost in a tick while clients wait for a node that catches up. That is less than half of
+    what `slowest_bytes` asks of that node."""
     price_at_once: int = 512
     """What is applied in one turn: 5 ms. Heartbeats, peers and other clients come in between."""
     writes_queued_bytes: int = 128 * 1024 * 1024

@@ -88,7 +88,7 @@ class SnapshotGone(msgspec.Struct, array_like=True, tag=204, frozen=True, gc=Fal
 
 
 class SlowDown(msgspec.Struct, array_like=True, tag=206, frozen=True, gc=False):
-    """Clients write faster than a node that comes back can follow: read none of them for a moment."""
+    """Clients write faster than a node that comes back can follow: take very little from them for a moment."""
 
     sender: NodeId
 

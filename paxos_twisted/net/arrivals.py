@@ -204,7 +204,11 @@ class Arrivals:
     def _take(self, line: Line, room: int, most: int) -> int | None:
         """Take for about the price `most`, if the driver has `room`. Returns the price; None: it has none."""
         are_little = room <= 0
-        if are_little and (room <= -PRICE_FOR_LITTLE or line.next_price > PRICE_OF_LITTLE):
+        if room <= -PRICE_FOR_LITTLE:
+            return None
+        if are_little and self._port.requests.is_outrun:
+            line.let_pass(PRICE_OF_LITTLE)
+        if are_little and line.next_price > PRICE_OF_LITTLE:
             return None
         price = self._take_some(line, min(room + PRICE_FOR_LITTLE * are_little, most), are_little=are_little)
         self.shares.on_taken(price, self._turn.now, is_greedy=line is self._greedy_line)

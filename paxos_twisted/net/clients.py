@@ -82,6 +82,11 @@ class Requests(Protocol):
         ...
 
     @property
+    def is_outrun(self) -> bool:
+        """Dear requests have no room for a while, whatever becomes of little ones: these may pass them."""
+        ...
+
+    @property
     def open_price(self) -> int:
         """What the requests cost that were taken and are not done."""
         ...

@@ -77,6 +77,17 @@ class Line:
             heappop(self._due)
         return self.frames[self._due[0][2]][0].price if self._due else 0
 
+    def let_pass(self, price_max: int) -> None:
+        """If the next frame costs more than this, those that do not go before it."""
+        if self.next_price > price_max:
+            first, frames = self._due[0][0] - 1, self.frames
+            self._due = [
+                (first if frames[stream][0].price <= price_max else due, number, stream)
+                for due, number, stream in self._due
+                if stream in frames
+            ]
+            heapify(self._due)
+
     def take(self) -> "tuple[ClientStream, Frame] | None":
         """The next frame; None when nobody waits any more."""
         if not self.next_price:

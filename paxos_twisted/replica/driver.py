@@ -44,7 +44,7 @@ TICK_MS = 20
 """Time between two calls of `on_tick`."""
 
 SLOW_MS = 3 * TICK_MS
-"""After a SlowDown clients are not read for so long. While it is needed there is one each tick."""
+"""After a SlowDown clients are slowed for so long. While it is needed there is one each tick."""
 
 NEW = Standing()
 """Of a node that has never taken part."""
@@ -243,8 +243,8 @@ class Driver:
 
     def on_tick(self, now_ms: int) -> None:
         """Time, in milliseconds of a monotonic clock; every TICK_MS."""
-        self.now_ms = now_ms
-        self.intake.now_ms = self.tail.learners.now_ms = now_ms
+        self.now_ms = self.tail.learners.now_ms = now_ms
+        self.intake.on_tick(now_ms)
         self.participation.on_tick(now_ms)
         if not self.participation.takes_part:
             return

@@ -37,6 +37,11 @@ class Inputs:
         return self.driver.intake.room
 
     @property
+    def is_outrun(self) -> bool:
+        """Only little requests have room, for a while."""
+        return self.driver.intake.is_outrun
+
+    @property
     def open_price(self) -> int:
         """What the requests cost that were taken and are not done."""
         return self.driver.intake.open_price

@@ -3,6 +3,7 @@ taken in that whoever comes next need not wait for long."""
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from math import ceil
 from typing import Any
 
 from paxos_twisted.core.command import Command, Run, Series
@@ -72,6 +73,11 @@ class Intake:
         self._asked = self._open_price = 0
         self._prices: deque[tuple[int, int]] = deque()  # (commands asked until then, the price of the last of them)
         self._slow_until_ms = 0
+        self._tick_price = 0  # of what was asked since the last tick
+
+    def on_tick(self, now_ms: int) -> None:
+        """Time, in milliseconds of a monotonic clock."""
+        self.now_ms, self._tick_price = now_ms, 0
 
     # Commands
 
@@ -152,7 +158,7 @@ class Intake:
     # How much more may be asked
 
     def slow_down(self, ms: int) -> None:
-        """Read no clients for so long."""
+        """Take only a few little requests for so long, see `Limits.price_slowed`."""
         self._slow_until_ms = self.now_ms + ms
 
     def count_price(self, count: int, price: int) -> None:
@@ -160,6 +166,7 @@ class Intake:
         price = min(price, self._price_max)  # beside the dearest one there is room for little ones
         self._asked += count
         self._open_price += price
+        self._tick_price += price
         self._prices.append((self._asked, price))
 
     @property
@@ -179,18 +186,21 @@ class Intake:
     def room(self) -> int:
         """What further requests may cost, so that nobody waits for long behind them. 0 or less: take only those that
         cost little, as long as PRICE_FOR_LITTLE is not used up."""
-        waiting, is_outrun = self.waiting, self._is_outrun()
-        if self._is_congested(waiting) or (is_outrun and self._is_outrun(BYTES_FOR_LITTLE)):
+        is_outrun = self.is_outrun
+        if self._is_congested(self.waiting) or (is_outrun and self._snapshots.is_outrun(BYTES_FOR_LITTLE)):
             return -PRICE_FOR_LITTLE
-        room = max(self._price_max - self.open_price, -PRICE_FOR_LITTLE)
-        return min(room, 0) if is_outrun else room
+        room = self._price_max - self.open_price
+        if is_outrun and self.now_ms < self._slow_until_ms:
+            share = ceil(self.limits.price_slowed * self._price_max / self.limits.price_open)
+            room = min(room, share - self._tick_price - PRICE_FOR_LITTLE)
+        return max(min(room, 0) if is_outrun else room, -PRICE_FOR_LITTLE)
 
     @property
     def has_much_to_do(self) -> bool:
         """Clients wait because much is asked: to ask elsewhere would only add to it. Measured as in `_is_congested`."""
         waiting = self.waiting
         is_long = waiting * self._decoded_bytes > self.limits.run_bytes * self._decoded_commands
-        return is_long or waiting >= BUSY_COMMANDS or self.room <= self.limits.price_open // 2 or self._is_outrun()
+        return is_long or waiting >= BUSY_COMMANDS or self.room <= self.limits.price_open // 2 or self.is_outrun
 
     def _is_congested(self, waiting: int) -> bool:
         """So much is under way here that clients should not be read now, whatever they ask for."""
@@ -199,8 +209,9 @@ class Intake:
         # All that waits is taken to be as long as the newest commands are.
         return waiting * self._decoded_bytes > PROPOSED_BYTES_MAX * self._decoded_commands
 
-    def _is_outrun(self, spare: int = 0) -> bool:
+    @property
+    def is_outrun(self) -> bool:
         """Clients write faster than a snapshot can be taken, or than a peer that comes back can follow. A node that
         takes no commands reads its clients all the same, to send them elsewhere."""
-        is_outrun = self._snapshots.is_outrun(spare) or self.now_ms < self._slow_until_ms
+        is_outrun = self._snapshots.is_outrun(0) or self.now_ms < self._slow_until_ms
         return is_outrun and self._engine.takes_commands

@@ -159,7 +159,7 @@ class FakeRequests:
     """The driver as the client port sees it."""
 
     def __init__(self) -> None:
-        self.is_congested = False
+        self.is_congested = self.is_outrun = False
         self.price_max = LIMITS.price_open
         self.has_much_to_do = True
         self.open_price = 0

@@ -686,6 +686,23 @@ def test_who_asks_for_little_does_not_wait_until_what_others_asked_for_is_done()
     assert len(shell.requests.taken) == len(clients) + 500
 
 
+@pytest.mark.parametrize("is_outrun", [False, True])
+def test_little_requests_keep_passing_a_dear_one_only_while_it_has_no_room_anyway(is_outrun: bool) -> None:
+    shell = Shell()
+    shell.requests.price_max, shell.requests.is_outrun = 0, is_outrun
+    shell.accept_client(client=1).say(bundled(*(request(seq, 1) for seq in range(1, 101))))
+    modest = shell.accept_client(client=2)
+    for seq in range(1, 201):
+        modest.say(request(seq, 2))
+    assert {command.client for _, command in shell.requests.taken} == {2}
+    assert (len(shell.requests.taken) == 200) is is_outrun
+    shell.requests.price_max = LIMITS.price_open
+    for _ in range(3):
+        shell.turn.soon()
+        shell.end_turn()
+    assert len(shell.requests.taken) == 300
+
+
 @pytest.mark.parametrize("length", [500, 4000], ids=["taken as they come", "cut first"])
 def test_a_turn_takes_in_only_so_much_even_if_the_driver_has_always_room(length: int) -> None:
     """As that of a node which only says who leads."""

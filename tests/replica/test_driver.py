@@ -18,9 +18,10 @@ from paxos_twisted.core.multipaxos import MultiPaxos, Settings
 from paxos_twisted.core.multipaxos.messages import Accept, HeartbeatReply, HeartbeatRequest, Learn, Promise
 from paxos_twisted.core.records import Record, SnapshotPiece, SnapshotTaken, Voted
 from paxos_twisted.core.replicated import ReplicatedState
-from paxos_twisted.limits import DISK_RESERVE_BYTES, LIMITS, ORDERS_ROOM_BYTES, Limits
+from paxos_twisted.core.transfer import SlowDown
+from paxos_twisted.limits import DISK_RESERVE_BYTES, LIMITS, ORDERS_ROOM_BYTES, PRICE_FOR_LITTLE, Limits
 from paxos_twisted.replica import intake as intake_module
-from paxos_twisted.replica.driver import TICK_MS, Driver
+from paxos_twisted.replica.driver import SLOW_MS, TICK_MS, Driver
 from paxos_twisted.replica.reception import RETRY_AFTER_MS
 from paxos_twisted.types import ClientId, NodeId, Slot
 from paxos_twisted.wire.client import Answer, Answers, NoLeader, Redirect, Refused, Reply, Unknown, reply_to
@@ -372,6 +373,25 @@ def test_a_full_disk_refuses_moves_leadership_and_recovers() -> None:
     cluster.drivers[cluster.leader].on_request(*command(1))
     cluster.run(500)
     assert {d.state.applied for d in cluster.drivers.values()} == {0}
+
+
+def test_while_a_node_catches_up_a_few_little_requests_are_taken_in_each_tick() -> None:
+    cluster, driver, _ = lead()
+    other = next(node for node in MEMBERS if node != driver.node)
+    seqs = itertools.count(1)
+    for _ in range(3):
+        driver.on_message(other, SlowDown(other))
+        assert driver.intake.is_outrun
+        taken = 0
+        while -PRICE_FOR_LITTLE < driver.intake.room <= 0:
+            raw, request = command(next(seqs))
+            driver.on_requests(raw, [request])
+            cluster.settle()
+            taken += 1
+        assert taken == LIMITS.price_slowed
+        cluster.run(TICK_MS)
+    cluster.run(SLOW_MS)
+    assert (driver.intake.is_outrun, driver.intake.room) == (False, LIMITS.price_open)
 
 
 def test_with_nearly_full_disks_one_can_still_read_and_make_room() -> None:

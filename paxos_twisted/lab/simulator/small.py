@@ -19,6 +19,7 @@ SMALL: Final = Limits(
     price_at_once=1024,
     price_open=4096,
     slowest_bytes=100,
+    price_slowed=0,  # a single command in each tick would be more than that
     snapshot_pause_ms=50,
 )
 """Small, but they bite seldom."""
