@@ -78,8 +78,10 @@ def backup(settings: Settings, file: Path, node: int | None, stale: bool, verify
         fail(f"{file} exists; it is left as it is")
     config = settings.config()
     apis = settings.apis(config)
-    if node is not None:
-        chosen(config, str(node))
+    if node is not None:  # it may have moved, or have come after the file was written
+        apis |= present_members(settings, config, apis)
+        if node not in apis:
+            raise click.UsageError(f"There is no node {node}; there are {', '.join(map(str, sorted(apis)))}.")
     started = time.monotonic()
     for tries_left in reversed(range(TRIES)):
         asked = apis[NodeId(node)] if node is not None else least_busy(apis)

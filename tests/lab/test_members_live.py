@@ -201,6 +201,7 @@ def test_a_node_moves_to_another_address(tmp_path: Path) -> None:
                     upkeep.paxosctl(half, "members", "set", "--wait=100s")
                 upkeep.paxosctl(moved, "members", "set", "--wait=100s")
                 cluster.until(lambda: bool((now := status()) and now.ready), 60, "node 3 does not take part")
+                upkeep.paxosctl(cluster.config.path, "backup", tmp_path / "by the old file", "--node", 3)
                 cluster.kill(ONE)
                 assert succeed("bankclient", "--config", moved, "deposit", 17, 100) == "account 17: balance 100\n"
             finally:
