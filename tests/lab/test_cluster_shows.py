@@ -1,12 +1,17 @@
 """Demo, soak and failover on real processes, smaller than people run them."""
 
+import asyncio
 import json
 import re
 import textwrap
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
+from click.testing import CliRunner
 from cluster_tools import run, succeed
+
+from paxos_twisted.lab.commands import shows
 
 pytestmark = pytest.mark.integration
 
@@ -43,6 +48,16 @@ def test_a_fault_that_the_world_lacks_is_no_violation(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.parametrize(("words", "rounds"), [("", 100), ("--seconds 60", None), ("--seconds 60 --rounds 5", 5)])
+def test_a_soak_of_so_many_seconds_has_as_many_faults_as_fit(
+    monkeypatch: pytest.MonkeyPatch, words: str, rounds: int | None
+) -> None:
+    monkeypatch.setattr(shows, "soak_story", story := AsyncMock())
+    monkeypatch.setattr(shows, "tell", lambda name, title, told, *_, **__: asyncio.run(told(None)))
+    assert CliRunner().invoke(shows.soak, words).exit_code == 0
+    assert story.call_args.args[1] == rounds
+
+
 def test_a_short_soak_finds_nothing(tmp_path: Path) -> None:
     words = ("--rounds", 8, "--seed", 51, "--overlap", 0, "--dir", tmp_path / "soak", "--output", "json")
     report = json.loads(succeed("paxoscluster", "soak", *words))

@@ -80,7 +80,7 @@ def _now_try() -> Table:
 
 
 @click.command()
-@click.option("--rounds", type=click.IntRange(1, 1_000_000), default=100, show_default=True, help="Number of faults.")
+@click.option("--rounds", type=click.IntRange(1, 1_000_000), help="Number of faults. Default: 100, or until --seconds.")
 @click.option("--seconds", type=click.FloatRange(1), help="Time limit.")
 @click.option(
     "--kind",
@@ -101,7 +101,7 @@ def _now_try() -> Table:
 @world_option
 @inventory_option
 @story_options
-def soak(rounds: int, seconds: float | None, kinds: tuple[str, ...], overlap: float, **options: Any) -> None:
+def soak(rounds: int | None, seconds: float | None, kinds: tuple[str, ...], overlap: float, **options: Any) -> None:
     """Break a cluster at random, and check everything.
 
     Whatever happens to a cluster in years happens under load: nodes are killed, frozen, cut off and replaced, disks are
@@ -109,6 +109,8 @@ def soak(rounds: int, seconds: float | None, kinds: tuple[str, ...], overlap: fl
     request must have taken effect once, and all nodes must be equal. Now and then a backup is restored as a second
     cluster. The first violation ends the soak with exit code 3, and keeps all logs and data.
     """
+    if rounds is None and seconds is None:
+        rounds = 100
     possible = faults.harms(options["engine"])
     for kind in kinds:
         if kind not in possible:

@@ -92,7 +92,7 @@ class Screen(Show):
 class Progress(Show):
     """A long story: a live screen on a terminal, else a line now and then. On stderr."""
 
-    def __init__(self, console: Console, rounds: int) -> None:
+    def __init__(self, console: Console, rounds: int | None) -> None:
         self._console = console
         self._rounds = rounds
         self._live = Live(console=console, auto_refresh=False, transient=True)
@@ -110,7 +110,8 @@ class Progress(Show):
         """One more fault was mended."""
         scene, load = play.scene, play.load
         done = len(scene.strikes)
-        text = f"{done:,}/{self._rounds:,} faults in {duration(play.seconds)}, {load.answered:,} requests answered"
+        of = "" if self._rounds is None else f"/{self._rounds:,}"
+        text = f"{done:,}{of} faults in {duration(play.seconds)}, {load.answered:,} requests answered"
         if self._console.is_terminal:
             bar = Table.grid(padding=(0, 1))
             bar.add_row(ProgressBar(self._rounds, done, width=40), Text(text, "dim"))

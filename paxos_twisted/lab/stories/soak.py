@@ -2,6 +2,7 @@
 random order, under load, and after every few rounds comes the proof of innocence."""
 
 from collections.abc import Sequence
+from itertools import count
 from typing import Final
 
 from paxos_twisted.lab.faults import Fault, harm
@@ -19,7 +20,7 @@ BACKUP_CHANCE: Final = 1 / 8
 
 async def soak(
     play: Play,
-    rounds: int = 100,
+    rounds: int | None = 100,
     seconds: float | None = None,
     window: int = 4,
     kinds: Sequence[str] = (),
@@ -36,7 +37,7 @@ async def soak(
         play.world.mishaps = mishaps
     # Few accounts, so that clients get into each other's way.
     await play.begin(clients=6, keys=24, outstanding=3, think_s=0.006)
-    for number in range(1, rounds + 1):
+    for number in count(1):
         await play.mend(await play.strike(play.rng.choice(kinds) if kinds else play.draw()))
         if play.rng.random() < BACKUP_CHANCE:
             await play.restore()
