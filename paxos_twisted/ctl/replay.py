@@ -131,6 +131,11 @@ def read_archive(folder: Path, until: Point | None) -> Found:
     if until is None:  # else the point was reached, or that is told
         for flaw in flaws_in(folder, path.stem):
             click.echo(f"{flaw}: what came after slot {again.state.applied} is left out", err=True)
+    if not is_there and path == logs[-1][0]:
+        fail(
+            f"{folder} ends at {date(again.date_ms)}, after slot {again.state.applied}. For the newest state, leave "
+            "out --until. (While clients ask nothing, a running archive notes the time once a minute.)"
+        )
     if not is_there:
         fail(
             f"{folder} has nothing between {date(again.date_ms)}, after slot {again.state.applied}, and the next "

@@ -125,7 +125,7 @@ def test_every_point_can_be_restored(folder: Path, until: Point | None, expected
         pytest.param(Point(Slot(8)), "begins later", id="before the first backup"),
         pytest.param(Point(Slot(31)), "nothing between .*, after slot 29, and the next", id="a slot in a gap"),
         pytest.param(Point(None, DAY_MS + 32_000), "nothing between .*, after slot 29", id="a moment in a gap"),
-        pytest.param(Point(Slot(40)), "nothing between .*, after slot 39", id="a slot behind the end"),
+        pytest.param(Point(Slot(40)), "ends at .*, after slot 39", id="a slot behind the end"),
     ],
 )
 def test_what_is_missing_is_named(
