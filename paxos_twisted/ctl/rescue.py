@@ -72,9 +72,11 @@ def rescue(settings: Settings, node: str, yes: bool) -> None:
     except (OSError, sqlite3.Error) as error:
         fail(f"node {one}: {path}: {error}")
     others = ", ".join(str(member) for member in config.members if member != one)
+    is_old = set(then.members) != set(config.members)
+    choose = " The file names other nodes than the last members: write there those that you want." * is_old
     steps = [
         f"1. Start node {one} as always. It serves clients at once, alone.",
-        f"2. Start the other nodes of {config.path} ({others}), on lost disks with --first-start.",
+        f"2. Start the other nodes of {config.path} ({others}), on lost disks with --first-start.{choose}",
         "3. Let them in: paxosctl members set",
     ]
     if settings.is_json:
@@ -166,7 +168,7 @@ def _settled(config: Config, one: NodeId, recovered: Recovered, format_no: int) 
 def _facts(config: Config, one: NodeId, rest: Rest) -> list[str]:
     """What the node knows, and what may be lost."""
     state = rest.state
-    members = ", ".join(map(str, config.members))
+    members = ", ".join(map(str, sorted(seat.node for seat in rest.standing.seats) or config.members))
     if rest.stored_ms:
         last = f"It stored the last command on {_date(rest.stored_ms)}"
     elif since_ms := Since(config.node(one).data_dir).dates_ms.get(dict(rest.standing.founders).get(one, "")):
