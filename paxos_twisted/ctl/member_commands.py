@@ -279,6 +279,12 @@ def _set(
                 )
         elif node.id in known:
             identity = known[node.id]  # it is away, and stays a member
+            if (str(node.address), str(node.http or "")) != (members[one].address, members[one].http):
+                fail(
+                    f"{config.path} would move node {one}, which does not answer there ({status}). The cluster knows "
+                    f"it at {members[one].address}. If the file is old, correct it; else start the node with it. "
+                    "Nothing was changed"
+                )
         else:
             fail(f"node {node.id} is to become a member, but does not answer ({status}): start it first", EXIT_UNKNOWN)
         wanted.append(MemberStatus(node.id, str(node.address), str(node.http or ""), identity))
@@ -305,10 +311,14 @@ def _set(
             "in. If their disks are lost for good, stop the node that has data, and type there: paxosctl rescue "
             f"{with_data[0] if with_data else 'NODE'}. Nothing was changed"
         )
+    if not wanted:
+        fail("the last member cannot be removed. Nothing was changed")
     if len(staying) < min(len(wanted) // 2 + 1, len(newest.members)):
         fail(
-            f"of the new members only {', '.join(map(str, staying)) or 'none'} run and have the data: if one of them "
-            "fails, the cluster stops. Change fewer members at once. Nothing was changed"
+            f"of the new members only {', '.join(map(str, staying))} run and have the data: if one of them fails, the "
+            "cluster stops. Change fewer members at once. Nothing was changed"
+            if staying
+            else "none of the new members runs and has the data. Change fewer members at once. Nothing was changed"
         )
     if getattr(config.shared.settings, "mode", "") == NO_PARTITIONS and min(nodes) not in up:
         fail(

@@ -27,7 +27,7 @@ from twisted.logger import Logger
 from paxos_twisted.address import parse_address
 from paxos_twisted.core.command import Seal, Seat
 from paxos_twisted.core.records import SnapshotPiece, SnapshotTaken
-from paxos_twisted.core.standing import Standing, gone, standing_in
+from paxos_twisted.core.standing import Standing, backup_of, gone, standing_in
 from paxos_twisted.formats import problem_of
 from paxos_twisted.limits import REDIAL_MAX_S
 from paxos_twisted.net.peers import LATER_S, PACE_S
@@ -53,6 +53,7 @@ from paxos_twisted.storage.backup import Backup, BackupError
 from paxos_twisted.storage.directory import FirstState, enter_epoch, first_state, is_full
 from paxos_twisted.storage.since import Since
 from paxos_twisted.types import NO_NODE, NO_SLOT, NodeId
+from paxos_twisted.wire.handshake import PeerHello
 
 if TYPE_CHECKING:
     from paxos_twisted.node.service import NodeService
@@ -71,6 +72,8 @@ ROUNDS: Final = 4
 
 PATIENCE_S: Final = 10.0
 """For a member that gives its state: it may have much to do, and to begin again costs more."""
+
+NO_SOURCE: Final = "none of the nodes that it knows serves clients: start them, or give it the newest file"
 
 log = Logger()
 
@@ -204,7 +207,7 @@ class Epochs(Service):
             self._look_anew(0)
         self._prepared_until_s = now_s + PREPARED_MS / 1000
         self._needed_until_s = self._prepared_until_s if driver.node in needed else 0.0
-        return not (can_write and (is_wanted or draft is None or draft.taken is None))
+        return not (can_write and (is_wanted or draft is None or draft.taken is None or draft.is_ahead))
 
     @property
     def _has_more_pieces(self) -> bool:
@@ -367,7 +370,7 @@ class Epochs(Service):
             if self._node.reactor.seconds() >= self._prepared_until_s:
                 self.learner.draft, self.learner.wants_snapshot = None, False
             participation, tail = parts.driver.participation, parts.driver.tail
-            asked = participation.standing, participation.identity, (tail.log, tail.last)
+            asked = participation.standing, participation.identity, (tail.log, tail.last), parts.links.other_epoch
             waits = not (is_told or self._has_more_pieces)
             found = self._in_thread(lambda: self._search(*asked, waits=waits)).addCallback(self._found, parts)
             found.addCallback(self._write_pieces, parts)
@@ -411,19 +414,34 @@ class Epochs(Service):
         apis = apis_of(node.config, PATIENCE_S, node.identity) | apis
         return {other: api for other, api in apis.items() if other != node.node}
 
-    def _search(self, standing: Standing, identity: str, place: Place, *, waits: bool = False) -> Found | None:
+    def _ask(self, apis: dict[NodeId, NodeApi]) -> list[NodeStatus]:
+        """What those say that answer, and belong to this cluster."""
+        statuses = all_statuses({node: api.with_timeout(TIMEOUT_S) for node, api in apis.items()}).values()
+        cluster = self._node.config.shared.cluster
+        return [status for status in statuses if isinstance(status, NodeStatus) and status.cluster == cluster]
+
+    def _search(
+        self, standing: Standing, identity: str, place: Place, caller: PeerHello | None = None, *, waits: bool = False
+    ) -> Found | None:
         """In a thread: ask the others. A new node learns meanwhile. `place`: how far this node is in its own epoch.
-        `waits`: see `Learner.follow`."""
+        `caller`: who has greeted from another epoch; the file may not name it. `waits`: see `Learner.follow`."""
         learner = self.learner
         if standing.founders:
             learner.forget()
         if not learner.has_state:
             apis = self._apis_at(standing.seats)
-            statuses = all_statuses({node: api.with_timeout(TIMEOUT_S) for node, api in apis.items()})
-            seen = [status for status in statuses.values() if isinstance(status, NodeStatus)]
-            seen = [status for status in seen if status.cluster == self._node.config.shared.cluster]
+            seen = self._ask(apis)
+            is_empty = not (standing.founders or backup_of(identity))  # data is never given up on a stranger's word
+            if is_empty and caller is not None and not any(one.ready for one in seen):
+                with suppress(ValueError):  # it has no pages
+                    api = NodeApi(caller.sender, parse_address(caller.http), PATIENCE_S, self._node.identity)
+                    if serving := [one for one in self._ask({api.node: api}) if one.ready]:
+                        seen, apis = serving, {api.node: api}
             found = _newest(seen, apis, standing, identity, place)
             if not standing.founders and (found is None or found.state is None):
+                has_source = any(one.ready for one in seen)
+                if not has_source or learner.status.trouble == NO_SOURCE:
+                    learner.status = LearnerStatus(trouble="" if has_source else NO_SOURCE)
                 learner.begin(seen, identity)
             return found
         before = [(seat.node, seat.identity) for seat in learner.seats]

@@ -307,6 +307,8 @@ class Participation:
         is_complete = not self.standing.founders and all(peer.told for peer in self._peers.values())
         if is_complete and (obstacle := self._obstacle()):
             return obstacle
+        if not missing:
+            return "a new cluster begins when all its nodes have agreed to that: see what the others say"
         return f"a new cluster begins when all its nodes are there: waiting for {missing}"
 
     def problems(self) -> list[str]:

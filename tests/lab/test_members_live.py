@@ -8,6 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
+import yaml
 from cluster_tools import succeed
 
 from paxos_twisted.config.config import load
@@ -201,6 +202,8 @@ def test_a_node_moves_to_another_address(tmp_path: Path) -> None:
                     upkeep.paxosctl(half, "members", "set", "--wait=100s")
                 upkeep.paxosctl(moved, "members", "set", "--wait=100s")
                 cluster.until(lambda: bool((now := status()) and now.ready), 60, "node 3 does not take part")
+                with pytest.raises(ClusterError, match="would move node 3, which does not answer there"):
+                    upkeep.paxosctl(cluster.config.path, "members", "set")
                 upkeep.paxosctl(cluster.config.path, "backup", tmp_path / "by the old file", "--node", 3)
                 cluster.kill(ONE)
                 assert succeed("bankclient", "--config", moved, "deposit", 17, 100) == "account 17: balance 100\n"
@@ -229,3 +232,22 @@ def test_new_nodes_with_an_old_file_begin_no_cluster_while_a_later_member_runs(t
         assert [member.identity for one in told() for member in one.members] == [""] * 9
         cluster.kill(*cluster.members[3:])
         cluster.wait_ready(*old)
+
+
+def test_a_member_that_has_lost_its_disk_learns_from_those_who_call_it(tmp_path: Path) -> None:
+    """Its file is old, and names no other member."""
+    with LocalCluster.create(tmp_path, 2) as cluster:
+        newest, old = tmp_path / "newest.yml", yaml.safe_load(cluster.config_path.read_text())
+        cluster.start()
+        cluster.wait_ready()
+        succeed("bankclient", "--config", cluster.config_path, "deposit", 17, 100)
+        upkeep.leave(cluster, [ONE, NodeId(2)])
+        (tmp_path / "without.yml").replace(newest)
+        cluster.kill(THREE)
+        upkeep.empty(cluster, THREE)
+        cluster.config_path.write_text(yaml.safe_dump(old | {"nodes": old["nodes"][:3]}))
+        cluster.start(THREE)
+        upkeep.wait_answering(cluster, THREE)
+        upkeep.paxosctl(newest, "members", "set", "--wait=100s")
+        cluster.kill(NodeId(4))
+        assert succeed("bankclient", "--config", newest, "deposit", 17, 1) == "account 17: balance 101\n"
