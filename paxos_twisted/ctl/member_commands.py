@@ -26,6 +26,7 @@ from paxos_twisted.ctl.command_line import (
 from paxos_twisted.ctl.screens import duration
 from paxos_twisted.observe.agreement import Statuses
 from paxos_twisted.observe.node_api import (
+    NO_SOURCE,
     TIMEOUT_S,
     LearnerStatus,
     MemberStatus,
@@ -271,11 +272,10 @@ def _set(
         status = statuses[node.id]
         if isinstance(status, NodeStatus):
             identity = status.identity
-            own = next((seat.address for seat in status.members if seat.node == one), "")
-            if status.learner is not None and own != str(node.address):
+            if status.address not in ("", str(node.address)):  # it does not say while it starts
                 fail(
-                    f"node {one} has the address {own} in its own file, and {node.address} in {config.path}: start it "
-                    "with the right file. Nothing was changed"
+                    f"node {one} has the address {status.address} in its own file, and {node.address} in "
+                    f"{config.path}: correct the one that is wrong. Nothing was changed"
                 )
         elif node.id in known:
             identity = known[node.id]  # it is away, and stays a member
@@ -326,7 +326,7 @@ def _set(
             "start it, or remove it, too. Nothing was changed"
         )
     apis = {NodeId(member.node): settings.api(config, member) for member in wanted}
-    _wait_for_learners({node: apis[node] for node in up if node not in staying}, deadline)
+    _wait_for_learners({node: apis[node] for node in up if node not in staying}, newest, deadline)
     _check_addresses([member for member in wanted if member.node in up], newest.members)
     step = _next_step(wanted, staying, up)
     there = {node: apis[node] for node in up if node in [member.node for member in step]}
@@ -397,12 +397,15 @@ def _is_shut_out(status: NodeStatus | NodeError | None, newest: NodeStatus) -> b
     return isinstance(status, NodeStatus) and (status.role, status.epoch) == ("forgotten", newest.epoch)
 
 
-def _wait_for_learners(apis: dict[NodeId, NodeApi], deadline: float) -> None:
-    """Until the new nodes have caught up, without a vote."""
+def _wait_for_learners(apis: dict[NodeId, NodeApi], newest: NodeStatus, deadline: float) -> None:
+    """Until the new nodes have caught up, without a vote. One whose file is old is told who the members are."""
+    order = {"epoch": newest.epoch, "members": newest.members}
     while True:
-        behind = [f"node {node}: {lack}" for node, status in all_statuses(apis).items() if (lack := _lack(status))]
-        if not behind:
+        lacks = {node: lack for node, status in all_statuses(apis).items() if (lack := _lack(status))}
+        if not lacks:
             return
+        ask_all([apis[node] for node in lacks if lacks[node] == NO_SOURCE], lambda api: api.order("prepare", order))
+        behind = [f"node {node}: {lack}" for node, lack in lacks.items()]
         if time.monotonic() >= deadline:
             fail(f"{'; '.join(behind)}. Nothing was changed; type it again, or with a longer --wait", EXIT_UNKNOWN)
         time.sleep(LOOK_S)

@@ -41,8 +41,6 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
     """See `paxos_twisted.formats`."""
     identity: Identity | None = None
     """With what this node proves its name to peers and clients, and looks at theirs; None: nobody proves anything."""
-    http: str = ""
-    """Where its pages are."""
 
     def hello_to(self, peer: NodeId) -> PeerHello:
         """The greeting for a peer."""
@@ -54,7 +52,6 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
             settings=self.settings,
             epoch=self.epoch,
             rescue=self.rescue,
-            http=self.http,
         )
 
     def check_peer(self, hello: PeerHello, who: Who | None = None) -> Rejected | None:

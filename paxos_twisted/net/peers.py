@@ -76,8 +76,6 @@ class PeerLinks:
     ) -> None:
         self.local = local
         self.on_newer_epoch: Callable[[], None] = lambda: None
-        self.other_epoch: PeerHello | None = None
-        """The last greeting that was rejected only for its epoch."""
         self._epoch_heard = local.epoch
         self._stranger = NO_NODE, 0.0  # who is no member and has greeted from a later epoch; until when that counts
         self._listened_s = connections.clock.seconds() + LISTEN_S
@@ -229,7 +227,6 @@ class PeerLinks:
         if rejected is not None:
             self._reject(connection, node, rejected)
             if rejected.reason == "epoch":
-                self.other_epoch = hello
                 self._hear_of(hello.epoch)
                 (known, until_s), now_s = self._stranger, self.connections.clock.seconds()
                 if node not in self.links and hello.epoch > self.local.epoch and (node == known or now_s >= until_s):

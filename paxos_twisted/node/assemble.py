@@ -111,7 +111,6 @@ def assemble(
         rescue=recovered.standing.rescue,
         format=application.format,
         identity=identity,
-        http=str(config.node(node).http or ""),
     )
     standing = recovered.standing
     if extras.is_newest_copy:

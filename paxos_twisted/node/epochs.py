@@ -27,7 +27,7 @@ from twisted.logger import Logger
 from paxos_twisted.address import parse_address
 from paxos_twisted.core.command import Seal, Seat
 from paxos_twisted.core.records import SnapshotPiece, SnapshotTaken
-from paxos_twisted.core.standing import Standing, backup_of, gone, standing_in
+from paxos_twisted.core.standing import Standing, gone, standing_in
 from paxos_twisted.formats import problem_of
 from paxos_twisted.limits import REDIAL_MAX_S
 from paxos_twisted.net.peers import LATER_S, PACE_S
@@ -36,6 +36,7 @@ from paxos_twisted.node.assemble import Parts
 from paxos_twisted.node.learner import Learned, Learner, passage_behind
 from paxos_twisted.observe import logs
 from paxos_twisted.observe.node_api import (
+    NO_SOURCE,
     TIMEOUT_S,
     LearnerStatus,
     NodeApi,
@@ -53,7 +54,6 @@ from paxos_twisted.storage.backup import Backup, BackupError
 from paxos_twisted.storage.directory import FirstState, enter_epoch, first_state, is_full
 from paxos_twisted.storage.since import Since
 from paxos_twisted.types import NO_NODE, NO_SLOT, NodeId
-from paxos_twisted.wire.handshake import PeerHello
 
 if TYPE_CHECKING:
     from paxos_twisted.node.service import NodeService
@@ -72,8 +72,6 @@ ROUNDS: Final = 4
 
 PATIENCE_S: Final = 10.0
 """For a member that gives its state: it may have much to do, and to begin again costs more."""
-
-NO_SOURCE: Final = "none of the nodes that it knows serves clients: start them, or give it the newest file"
 
 log = Logger()
 
@@ -118,6 +116,7 @@ class Epochs(Service):
         self._since = Since(node.config.node(node.node).data_dir)
         self.learner = Learner(node.node, node.config.shared, self._apis_at)
         self._is_told = False  # of a newer epoch, by a peer that may have no majority without this node
+        self._named: tuple[Seat, ...] = ()  # by the operator, for an empty node whose file may be old
         self._is_saving = False  # pieces of the learner's snapshot are on their way to the disk
         self._pauses: dict[Deferred[None], tuple[NodeId, DelayedCall]] = {}  # who waits here, and until when
         self._awaited: dict[NodeId, Deferred[None]] = {}  # fire when these learners ask next
@@ -188,9 +187,13 @@ class Epochs(Service):
         return self.learner.status
 
     def prepare(self, parts: Parts, epoch: int, seats: tuple[Seat, ...]) -> bool:
-        """This epoch is to begin soon: write what can be written now, and connect. Returns whether that is written."""
+        """This epoch is to begin soon: write what can be written now, and connect. Returns whether that is written.
+        A node that has no state yet asks these members for it, too."""
         driver, learner = parts.driver, self.learner
         founders = driver.participation.standing.founders
+        if not (founders or learner.has_state):
+            self._named = seats
+            return True
         before = founders or [(seat.node, seat.identity) for seat in learner.seats]
         first, needed = first_majority(before, seats), needed_learners(before, seats)
         others = first if driver.node in needed else needed if driver.node in first else []
@@ -201,7 +204,7 @@ class Epochs(Service):
         now_s = self._node.reactor.seconds()
         is_wanted, draft = learner.wants_snapshot, learner.draft  # in this order: its thread may begin one just now
         # Not beside a restored backup: the disk keeps only a newer snapshot.
-        can_write = learner.has_state and driver.snapshots.base == NO_SLOT
+        can_write = driver.snapshots.base == NO_SLOT
         if can_write and not is_wanted and draft is None:
             is_wanted = learner.wants_snapshot = True
             self._look_anew(0)
@@ -309,6 +312,7 @@ class Epochs(Service):
         parts.clients.give_up(f"the members have changed at node {node}; repeat the request, with the same seq", at)
         parts.driver.reads.give_up()
         self._is_told = self._is_saving = False
+        self._named = ()
         old = msgspec.structs.replace(participation.standing, rescue=epoch.rescue)
         new = standing_in(epoch.number, epoch.seats, node, participation.identity, old, participation.place)
         parts.clients.has_left = lambda: bool(new.forgotten)
@@ -370,7 +374,7 @@ class Epochs(Service):
             if self._node.reactor.seconds() >= self._prepared_until_s:
                 self.learner.draft, self.learner.wants_snapshot = None, False
             participation, tail = parts.driver.participation, parts.driver.tail
-            asked = participation.standing, participation.identity, (tail.log, tail.last), parts.links.other_epoch
+            asked = participation.standing, participation.identity, (tail.log, tail.last)
             waits = not (is_told or self._has_more_pieces)
             found = self._in_thread(lambda: self._search(*asked, waits=waits)).addCallback(self._found, parts)
             found.addCallback(self._write_pieces, parts)
@@ -414,29 +418,17 @@ class Epochs(Service):
         apis = apis_of(node.config, PATIENCE_S, node.identity) | apis
         return {other: api for other, api in apis.items() if other != node.node}
 
-    def _ask(self, apis: dict[NodeId, NodeApi]) -> list[NodeStatus]:
-        """What those say that answer, and belong to this cluster."""
-        statuses = all_statuses({node: api.with_timeout(TIMEOUT_S) for node, api in apis.items()}).values()
-        cluster = self._node.config.shared.cluster
-        return [status for status in statuses if isinstance(status, NodeStatus) and status.cluster == cluster]
-
-    def _search(
-        self, standing: Standing, identity: str, place: Place, caller: PeerHello | None = None, *, waits: bool = False
-    ) -> Found | None:
+    def _search(self, standing: Standing, identity: str, place: Place, *, waits: bool = False) -> Found | None:
         """In a thread: ask the others. A new node learns meanwhile. `place`: how far this node is in its own epoch.
-        `caller`: who has greeted from another epoch; the file may not name it. `waits`: see `Learner.follow`."""
+        `waits`: see `Learner.follow`."""
         learner = self.learner
         if standing.founders:
             learner.forget()
         if not learner.has_state:
-            apis = self._apis_at(standing.seats)
-            seen = self._ask(apis)
-            is_empty = not (standing.founders or backup_of(identity))  # data is never given up on a stranger's word
-            if is_empty and caller is not None and not any(one.ready for one in seen):
-                with suppress(ValueError):  # it has no pages
-                    api = NodeApi(caller.sender, parse_address(caller.http), PATIENCE_S, self._node.identity)
-                    if serving := [one for one in self._ask({api.node: api}) if one.ready]:
-                        seen, apis = serving, {api.node: api}
+            apis = self._apis_at(standing.seats or self._named)
+            statuses = all_statuses({node: api.with_timeout(TIMEOUT_S) for node, api in apis.items()})
+            seen = [status for status in statuses.values() if isinstance(status, NodeStatus)]
+            seen = [status for status in seen if status.cluster == self._node.config.shared.cluster]
             found = _newest(seen, apis, standing, identity, place)
             if not standing.founders and (found is None or found.state is None):
                 has_source = any(one.ready for one in seen)

@@ -110,6 +110,7 @@ def _status(state_hash: StateHash, node: "NodeService", parts: Parts) -> dict[st
         "newest_format": NEWEST,
         "settings": config.shared.digest_without_members(),
         "rescue": driver.participation.standing.rescue,
+        "address": str(config.node(node.node).address),
         "members": _members(config, driver),
         "since_ms": node.epochs.since_ms(),
         "learner": node.epochs.learner_status(),

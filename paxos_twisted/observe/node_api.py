@@ -129,6 +129,10 @@ class MemberStatus(msgspec.Struct, frozen=True):
     """Of its data directory."""
 
 
+NO_SOURCE: Final = "none of the nodes that it knows serves clients"
+"""A `LearnerStatus.trouble`."""
+
+
 class LearnerStatus(msgspec.Struct, frozen=True):
     """How far a new node is that follows the cluster without a vote."""
 
@@ -151,6 +155,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
     role: str = "starting"
     leader: int = NO_NODE
     leader_address: str | None = None
+    address: str = ""
+    """Its own, as its file has it."""
     round: int = NO_ROUND
     adu: int = NO_SLOT
     applied: int = NO_SLOT

@@ -60,8 +60,6 @@ class PeerHello(msgspec.Struct, array_like=True, tag=102, frozen=True):
     """How often the members have changed."""
     rescue: Name = ""
     """Which rescue the cluster has come from: see `paxos_twisted.core.standing.Standing`."""
-    http: Annotated[str, Meta(max_length=300)] = ""
-    """Where its pages are, as host:port. A node that has lost its disk may know no other member."""
 
 
 class PeerWelcome(msgspec.Struct, array_like=True, tag=103, frozen=True):

@@ -2,6 +2,7 @@
 
 import os
 import signal
+import socket
 import subprocess
 import time
 from collections.abc import Collection
@@ -184,6 +185,15 @@ def test_the_second_step_of_a_change_looks_at_the_nodes_again(
         monkeypatch.setattr(member_commands, step, lambda *_: None)
     done = CliRunner().invoke(main.cli, ["members", "set", "--wait", "10m", "--config", str(path)])
     assert (orders, done.exit_code, text in done.stderr) == ([[1, 2, 3, 4, 5]], code, True), done.stderr
+
+
+def test_a_new_member_must_be_reached_where_the_others_will_look_for_it() -> None:
+    """Its file may be right, and a firewall wrong."""
+    with socket.create_server(("127.0.0.1", 0)) as port:
+        old, new = MemberStatus(1, f"127.0.0.1:{port.getsockname()[1]}", ""), MemberStatus(2, "127.0.0.1:1", "")
+        member_commands._check_addresses([old, new], [old, new])
+        with pytest.raises(SystemExit):
+            member_commands._check_addresses([old, new], [old])
 
 
 def test_without_partitions_no_change_is_made_that_a_dead_node_would_have_to_begin(

@@ -161,7 +161,7 @@ def test_two_lost_disks_of_three_need_a_rescue(nodes: Nodes) -> None:
     [
         ({"disk": DiskStatus("full")}, "node 3: its disk is full"),
         ({"members": [member(3)]}, "node 3: its file names no other node"),
-        ({"members": [member(3, port=9000)]}, "node 3 has the address 127.0.0.1:9003 in its own file"),
+        ({"address": "127.0.0.1:9003"}, "node 3 has the address 127.0.0.1:9003 in its own file"),
         ({"cluster": "other"}, "it belongs to cluster other"),
     ],
 )

@@ -198,12 +198,14 @@ def test_a_node_moves_to_another_address(tmp_path: Path) -> None:
                 cluster.until(lambda: status() is not None, 60, "node 3 does not answer at its new address")
                 half = tmp_path / "half.yml"
                 half.write_text(text.replace(str(load(moved).node(THREE).address), "127.0.0.1:1"))
-                with pytest.raises(ClusterError, match=r"node 3 cannot be reached at 127\.0\.0\.1:1 "):
+                with pytest.raises(ClusterError, match=r"node 3 has the address .* own file, and 127\.0\.0\.1:1 "):
                     upkeep.paxosctl(half, "members", "set", "--wait=100s")
                 upkeep.paxosctl(moved, "members", "set", "--wait=100s")
                 cluster.until(lambda: bool((now := status()) and now.ready), 60, "node 3 does not take part")
                 with pytest.raises(ClusterError, match="would move node 3, which does not answer there"):
                     upkeep.paxosctl(cluster.config.path, "members", "set")
+                with pytest.raises(ClusterError, match="in its own file"):  # also where a seal has named the members
+                    upkeep.paxosctl(half, "members", "set")
                 upkeep.paxosctl(cluster.config.path, "backup", tmp_path / "by the old file", "--node", 3)
                 cluster.kill(ONE)
                 assert succeed("bankclient", "--config", moved, "deposit", 17, 100) == "account 17: balance 100\n"
@@ -234,7 +236,7 @@ def test_new_nodes_with_an_old_file_begin_no_cluster_while_a_later_member_runs(t
         cluster.wait_ready(*old)
 
 
-def test_a_member_that_has_lost_its_disk_learns_from_those_who_call_it(tmp_path: Path) -> None:
+def test_a_member_that_has_lost_its_disk_is_told_who_the_members_are(tmp_path: Path) -> None:
     """Its file is old, and names no other member."""
     with LocalCluster.create(tmp_path, 2) as cluster:
         newest, old = tmp_path / "newest.yml", yaml.safe_load(cluster.config_path.read_text())
