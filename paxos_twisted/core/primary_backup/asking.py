@@ -142,8 +142,19 @@ class Asking:
     def _want(self, members: tuple[NodeId, ...]) -> None:
         replica = self.replica
         assert members[0] == replica.node
+        members = self._at_least_a_majority(members)
         self.outbox.out.events.append(ViewAsked(replica.view.epoch + 1, members[1:]))
         replica.views.want(ViewChange(replica.view.epoch, members, replica.nonce))
+
+    def _at_least_a_majority(self, members: tuple[NodeId, ...]) -> tuple[NodeId, ...]:
+        """These members, if they are a majority. Else nobody leaves the view, and commands wait until others join.
+
+        So a majority of the disks has each committed slot, and any majority has a node that can take over. [rule 82]
+        """
+        replica = self.replica
+        if len(members) >= replica.quorum_size or not replica.views.needs_majority:
+            return members
+        return (replica.node, *(node for node in replica.view.members if node != replica.node))
 
     # As primary
 
@@ -161,6 +172,9 @@ class Asking:
 
     def wanted_members(self, primary: Primary) -> tuple[NodeId, ...]:
         """The view as it should be."""
+        return self._at_least_a_majority(self._fit_members(primary))
+
+    def _fit_members(self, primary: Primary) -> tuple[NodeId, ...]:
         replica = self.replica
         # What was held when the epoch began may have been committed before, though this node was not told.
         committed = max(replica.log.adu, primary.stop - 1)
@@ -188,9 +202,7 @@ class Asking:
             elif not follower.is_sent:
                 next_slot = max(replica.peers.of[node].adu, follower.acked) + 1
                 is_near = next_slot >= log.first and log.adu - next_slot <= JOIN_SLOTS
-                # Alone, the primary cannot wait: what it commits, nobody else has.
-                may_return = not primary.view.queue or self.returns.may_return(node, replica.now_ms)
-                if is_near and may_return:
+                if is_near and (self.returns.may_return(node, replica.now_ms) or self._lacks_backups(primary)):
                     follower.is_sent = True
                     follower.rewind(next_slot, replica.settings.phase2_ms)
                     follower.join_mark = primary.end
@@ -199,6 +211,10 @@ class Asking:
                         primary.joining.add(node)
             elif follower.acked >= follower.join_mark:
                 primary.joining.add(node)
+
+    def _lacks_backups(self, primary: Primary) -> bool:
+        """Then a node on a bad link is better than none."""
+        return len(self._fit_members(primary)) < (self.replica.quorum_size if self.replica.views.needs_majority else 2)
 
     def on_view(self, before: View, view: View, refused: set[NodeId]) -> None:
         """A view has followed another. `refused`: whose process has ended; the others were not heard, or too slow."""

@@ -378,11 +378,10 @@ class Nemesis:
             if node in kept and len(kept) - 1 <= len(members) // 2:
                 return False
         healthy = [other for other in cluster.members if other not in self._damaged]
-        engines = {other: engine for other in healthy if (engine := cluster.nodes[other].engine) is not None}
         standings = [cluster.disk(other).standing() for other in healthy]
         have_begun = all(one.is_member and one.epoch == cluster.membership.epoch for one in standings)
-        are_up = len(engines) == len(healthy)
-        return node != self._rotten and have_begun and are_up and cluster.subject.can_lose(engines, node)
+        are_up = all(cluster.nodes[other].engine is not None for other in healthy)
+        return node != self._rotten and have_begun and are_up
 
     def _lost_disk(self) -> None:
         def lose(node: NodeId) -> None:

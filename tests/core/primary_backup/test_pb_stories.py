@@ -6,6 +6,7 @@ import msgspec
 import pytest
 from pb_world import SETTINGS, World
 
+from paxos_twisted.core.catch_up import CatchUpReply
 from paxos_twisted.core.command import split_run
 from paxos_twisted.core.engine import Batch, DiskState, LinkState
 from paxos_twisted.core.events import LeaderChanged, ViewChanged
@@ -198,6 +199,38 @@ def test_an_answered_command_survives_the_death_of_everybody_but_one_after_the_o
     cluster.start(NodeId(1))
     cluster.run_until(lambda: cluster.primary is not None)
     assert cluster.primary.node in (4, 5), "node 1 is in no view: it may lack what was committed since"
+
+
+@pytest.mark.parametrize("dead", [1, 2], ids=["the primary", "its only backup"])
+def test_nothing_is_answered_that_only_one_disk_has(dead: int) -> None:
+    """One of a view of two dies while the third node catches up. The other one waits, so its disk may be lost. [82]"""
+    cluster, left, late = world(), 3 - dead, NodeId(3)
+    cluster.kill(late)
+    cluster.propose(1, 3)
+    cluster.run_until(lambda: cluster.answered == 3)
+    deliver = cluster.deliver
+
+    def without_commands(index: int) -> None:
+        _, receiver, message = cluster.under_way[index]
+        if receiver == late and isinstance(message, Update | CatchUpReply):
+            del cluster.under_way[index]
+        else:
+            deliver(index)
+
+    cluster.deliver = without_commands  # type: ignore[method-assign, assignment]
+    cluster.start(late)
+    cluster.kill(dead)
+    cluster.run_until(lambda: cluster[left].takes_commands)
+    cluster.propose(left)
+    cluster.run(2000)
+    assert cluster.answered == 3
+    cluster.kill(left)  # for ever
+    cluster.deliver = deliver  # type: ignore[method-assign]
+    cluster.start(NodeId(dead))
+    cluster.run_until(lambda: cluster[dead].takes_commands)
+    cluster.propose(dead)
+    cluster.run_until(lambda: cluster.answered == 4)
+    assert cluster[dead].view.members == (dead, late)
 
 
 def test_of_two_nodes_both_are_needed_to_change_the_view() -> None:

@@ -3,7 +3,6 @@
 import re
 from pathlib import Path
 
-import msgspec
 import pytest
 from click.testing import CliRunner
 from golden import simulated
@@ -65,12 +64,6 @@ def test_a_small_swarm_of_each_world_is_clean(world: World, part: slice) -> None
 def test_an_owner_learns_its_own_decision_after_its_voters_have_forgotten_it() -> None:
     """Others have recovered the instance. Only replicas that the owner does not ask for votes can still tell it."""
     assert not run_seed(1612, world=World("epaxos")).error
-
-
-def test_the_only_disk_that_has_a_seal_is_not_erased() -> None:
-    """A primary that is alone in its view applies the seal that removes it. [rule 38]"""
-    plan = msgspec.structs.replace(draw_plan(4028, World("primary-backup")), has_life=False)
-    assert not run_seed(4028, plan=plan).error
 
 
 def test_a_backup_may_acknowledge_what_an_earlier_view_has_committed_behind_a_seal() -> None:

@@ -63,6 +63,16 @@ def _joins_too_early(put: Any) -> None:
     put(Asking, "wanted_members", mutated)
 
 
+@primary_backup(
+    "pb-primary-alone",
+    "A view is never smaller than a majority.",
+    scenario="primary-loses-disk",
+    harm="The primary has answered commands that only its own disk had. They are lost, and no node can take over.",
+)
+def _primary_alone(put: Any) -> None:
+    put(Asking, "_at_least_a_majority", lambda self, members: members)
+
+
 @primary_backup("pb-old-epoch-taken", "A backup refuses the updates of older epochs.", seeds_max=150)
 def _old_epoch_taken(put: Any) -> None:
     on_update = Backup.on_update

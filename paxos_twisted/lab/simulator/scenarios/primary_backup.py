@@ -3,6 +3,7 @@
 from typing import Any
 
 from paxos_twisted.apps.auction.state_machine import Bid, BidResult
+from paxos_twisted.core.catch_up import CatchUpReply
 from paxos_twisted.core.primary_backup.messages import Canvass, Commit, NewView, Update
 from paxos_twisted.core.primary_backup.settings import NO_PARTITIONS
 from paxos_twisted.lab.simulator.applications import Habits
@@ -21,10 +22,7 @@ def _other_primary(cluster: Cluster, old: NodeId) -> None:
 
 
 def _whole_view(cluster: Cluster) -> NodeId:
-    """Wait until all nodes are in the view: whoever of them is the only one left then can go on. Returns the primary.
-
-    (A view of one member is stuck when that one is gone: nobody else has what was acknowledged.)
-    """
+    """Wait until all nodes are in the view. Returns the primary."""
     cluster.run_until(
         lambda: len(evidence(cluster).newest_view().members) == len(cluster.ids) and cluster.leader() is not None,
         4 * cluster.liveness_ms(),
@@ -204,7 +202,7 @@ def pb_split(stage: Stage) -> None:
 
 @scenario(70, "primary-dies-joining", "what is committed the new member has", engine=PB)
 def primary_dies_joining(stage: Stage) -> None:
-    """The primary, alone in its view, dies when a view with a new member is decided: that one must have everything."""
+    """The primary dies when a view with a new member is decided: that one must have everything."""
     cluster = stage.make(3)
     cluster.add_clients(3, LOAD)
     stage.progress(cluster, 15)
@@ -230,6 +228,28 @@ def primary_dies_joining(stage: Stage) -> None:
     cluster.network.filter = None
     cluster.run(800)
     cluster.restart(primary)
+    stage.progress(cluster, 10)
+    cluster.finish()
+
+
+@scenario(69, "primary-loses-disk", "DUR, LIV", engine=PB)
+def primary_loses_disk(stage: Stage) -> None:
+    """The only backup dies while the third node catches up. Then the primary loses its disk."""
+    cluster = stage.make(3)
+    cluster.add_clients(2, LOAD)
+    primary = _whole_view(cluster)
+    backup, late = [node for node in cluster.ids if node != primary]
+    cluster.kill(late)
+    stage.progress(cluster, 10)
+    cluster.network.filter = lambda src, dst, message: (
+        None if dst == late and isinstance(message, Update | CatchUpReply) else 0
+    )
+    cluster.restart(late)
+    cluster.kill(backup)
+    cluster.run(2 * cluster.settings.delay_ms)
+    cluster.lose_disk(primary)
+    cluster.network.filter = None
+    cluster.restart(backup)
     stage.progress(cluster, 10)
     cluster.finish()
 

@@ -342,16 +342,6 @@ class PrimaryBackupSubject(Subject[PrimaryBackup, Settings]):
         """Alpha."""
         return settings.alpha
 
-    def can_lose(self, engines: Mapping[NodeId, PrimaryBackup], node: NodeId) -> bool:
-        """Somebody else must be in the newest view, and no other one on its way."""
-        newest = max((engine.view for engine in engines.values()), key=lambda view: view.epoch)
-        is_settled = all(engine.entered.epoch == newest.epoch for engine in engines.values())
-        return is_settled and any(member in engines for member in newest.members if member != node)
-
-    def survives_rot(self, settings: Settings) -> bool:
-        """When all others are gone the view has one member, and what rots there nobody else has."""
-        return False
-
 
 def evidence(cluster: "Cluster") -> PrimaryBackupInvariants:
     """What is known of a cluster that runs primary-backup."""

@@ -61,10 +61,6 @@ class Subject(ABC, Generic[Its, ItsSettings]):
         """How many commands may be under way at a time."""
         return 64
 
-    def can_lose(self, engines: Mapping[NodeId, Its], node: NodeId) -> bool:
-        """Whether the others can go on for ever without the disk of `node`. `engines`: all that have a good one."""
-        return True
-
     def survives_rot(self, settings: ItsSettings) -> bool:
         """Whether a cluster gets over one node that must keep silent about what has rotted on its disk."""
         return True
