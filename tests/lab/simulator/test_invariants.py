@@ -6,9 +6,9 @@ import msgspec
 import pytest
 
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp, BankResult
-from paxos_twisted.core.command import NOOP, Command
+from paxos_twisted.core.command import NOOP, Command, Seal
 from paxos_twisted.core.multipaxos.messages import Accept, CatchUpReply, Learn, Prepare, Promise, Vote
-from paxos_twisted.core.primary_backup.messages import NewView
+from paxos_twisted.core.primary_backup.messages import Ack, NewView
 from paxos_twisted.core.primary_backup.settings import SAFE
 from paxos_twisted.core.primary_backup.view import View
 from paxos_twisted.core.records import Entered, Held, Promised, SnapshotTaken, Voted
@@ -306,3 +306,17 @@ def test_an_epoch_that_is_heard_of_late_moves_a_commit_to_a_later_one() -> None:
     assert invariants.committed_in == [4]
     with pytest.raises(Violation, match="AGR: the primary of epoch 5 begins without slot 0"):
         invariants.on_send(THREE, NewView(THREE, View(5, (THREE,)), 0, 0))
+
+
+def test_a_backup_may_acknowledge_what_an_earlier_view_has_committed_behind_a_seal() -> None:
+    """Nobody applies those slots. The simulator must know all the same that they are committed."""
+    invariants = PrimaryBackupInvariants((ONE, TWO, THREE), Model(Bank()), SAFE)
+    for node in (ONE, TWO, THREE):
+        invariants.on_started(node, 1)
+    invariants.on_request(raw(1))
+    invariants.commands.append(Seal(0, (), 0))
+    invariants.on_durable(TWO, [Entered(2, (TWO,), 0, 1), Held(2, 1, 1, raw(1), 0)])
+    invariants.on_durable(THREE, [Entered(3, (TWO, THREE), 0, 2)])
+    invariants.on_send(THREE, Ack(THREE, 3, 1))
+    with pytest.raises(Violation, match="PRO: node 3 acknowledges slot 2"):
+        invariants.on_send(THREE, Ack(THREE, 3, 2))

@@ -66,11 +66,6 @@ def test_an_owner_learns_its_own_decision_after_its_voters_have_forgotten_it() -
     assert not run_seed(1612, world=World("epaxos")).error
 
 
-def test_a_backup_may_acknowledge_what_an_earlier_view_has_committed_behind_a_seal() -> None:
-    """Nobody applies those slots. The simulator must know all the same that they are committed."""
-    assert not run_seed(8705, world=World("primary-backup", "kv")).error
-
-
 def test_a_node_with_an_empty_disk_asks_again_if_the_refusals_were_lost() -> None:
     """It has found fault with all members itself, so nobody owes anybody an answer."""
     assert not run_seed(5173, world=World("epaxos", "chat")).error
