@@ -51,8 +51,10 @@ class Heartbeats:
         elif sender == replica.leader:
             replica.lose_leader("handover")
         primary = replica.primary
-        if primary is not None and not standing.is_answer and standing.entered < primary.view.epoch:
-            self.outbox.send((sender,), replica.serving.new_view(primary))
+        if primary is not None and not standing.is_answer:
+            follower = primary.followers[sender]
+            if not follower.has_entered or follower.acked < standing.adu:  # the view was lost, or an acknowledgement
+                self.outbox.send((sender,), replica.serving.new_view(primary))
         replica.settle()
 
     def on_deposed(self, deposed: Deposed) -> None:

@@ -12,13 +12,12 @@ from paxos_twisted.types import NO_SLOT, NodeId, Slot
 class Peer:
     """What another node said of itself last."""
 
-    __slots__ = ("able", "adu", "ceded", "entered", "epoch", "is_known", "serving")
+    __slots__ = ("able", "adu", "ceded", "epoch", "is_known", "serving")
 
     def __init__(self) -> None:
         self.is_known = False
         """It was heard since this node started."""
         self.epoch: Epoch = 0
-        self.entered: Epoch = 0
         self.serving = False
         self.able = True
         self.adu: Slot = NO_SLOT
@@ -38,7 +37,7 @@ class Peers:
         """A node has told how it stands."""
         peer = self.of[standing.sender]
         peer.is_known = True
-        peer.epoch, peer.entered = standing.epoch, standing.entered
+        peer.epoch = standing.epoch
         peer.serving, peer.able = standing.serving, standing.able
         peer.adu = standing.adu
 

@@ -49,6 +49,8 @@ class World:
         self.answered = 0
         """Slots that a primary gave out: its clients have their answers."""
         self.cut: set[tuple[NodeId, NodeId]] = set()
+        self.is_lost: Callable[[NodeId, Any], bool] | None = None
+        """Whether this message to this receiver is lost."""
         self.seen: list[tuple[NodeId, NodeId, Any]] = []
         self.number = 0
         for node in self.ids:
@@ -142,7 +144,7 @@ class World:
         for receiver in receivers:
             assert receiver != node
             self.seen.append((node, receiver, message))
-            if (node, receiver) not in self.cut:
+            if (node, receiver) not in self.cut and not (self.is_lost and self.is_lost(receiver, message)):
                 self.under_way.append((node, receiver, message))
 
     def write(self, node: NodeId) -> None:

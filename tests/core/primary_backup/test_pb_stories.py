@@ -208,16 +208,7 @@ def test_nothing_is_answered_that_only_one_disk_has(dead: int) -> None:
     cluster.kill(late)
     cluster.propose(1, 3)
     cluster.run_until(lambda: cluster.answered == 3)
-    deliver = cluster.deliver
-
-    def without_commands(index: int) -> None:
-        _, receiver, message = cluster.under_way[index]
-        if receiver == late and isinstance(message, Update | CatchUpReply):
-            del cluster.under_way[index]
-        else:
-            deliver(index)
-
-    cluster.deliver = without_commands  # type: ignore[method-assign, assignment]
+    cluster.is_lost = lambda receiver, message: receiver == late and isinstance(message, Update | CatchUpReply)
     cluster.start(late)
     cluster.kill(dead)
     cluster.run_until(lambda: cluster[left].takes_commands)
@@ -225,7 +216,7 @@ def test_nothing_is_answered_that_only_one_disk_has(dead: int) -> None:
     cluster.run(2000)
     assert cluster.answered == 3
     cluster.kill(left)  # for ever
-    cluster.deliver = deliver  # type: ignore[method-assign]
+    cluster.is_lost = None
     cluster.start(NodeId(dead))
     cluster.run_until(lambda: cluster[dead].takes_commands)
     cluster.propose(dead)
@@ -280,6 +271,20 @@ def test_a_node_that_returns_has_everything_before_it_is_in_the_view() -> None:
     cluster.start(NodeId(3))
     cluster.run_until(lambda: 3 in cluster[1].view.members)
     assert cluster[3].log.end >= 5
+    cluster.run_until(cluster.is_level)
+
+
+@pytest.mark.parametrize("first_lost", [-1, 0], ids=["from the start", "after it has entered"])
+def test_a_node_joins_an_idle_view_though_its_acknowledgements_were_lost(first_lost: int) -> None:
+    cluster = world()
+    cluster.kill(3)
+    cluster.propose(1, JOIN_SLOTS + 10)
+    cluster.run_until(lambda: cluster.answered == JOIN_SLOTS + 10)
+    cluster.is_lost = lambda _, message: isinstance(message, Ack) and message.slot >= first_lost
+    cluster.start(NodeId(3))
+    cluster.run(1000)
+    cluster.is_lost = None
+    assert cluster[3].adu == cluster[1].adu
     cluster.run_until(cluster.is_level)
 
 
