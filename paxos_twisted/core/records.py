@@ -141,8 +141,8 @@ class Entered(msgspec.Struct, array_like=True, tag=21, frozen=True, gc=False):
 
     @property
     def header(self) -> Header:
-        """It can be lost without harm: the primary tells its view again, and what is void is refused by its epoch."""
-        return Header()
+        """No slot, but the epoch: a node that lost this record must still refuse the primaries of lower ones."""
+        return Header(rnd=self.epoch)
 
 
 class ViewLog(msgspec.Struct, array_like=True, tag=22, frozen=True, gc=False):

@@ -178,8 +178,11 @@ class Asking:
         replica = self.replica
         # What was held when the epoch began may have been committed before, though this node was not told.
         committed = max(replica.log.adu, primary.stop - 1)
-        patience_ms = max(replica.settings.disk_slow_ms, replica.failure_detector.delay_ms)
-        return replica.peers.wanted_by(primary, committed, replica.now_ms, patience_ms)
+        return replica.peers.wanted_by(primary, committed, replica.now_ms, self._patience_ms)
+
+    @property
+    def _patience_ms(self) -> int:
+        return max(self.replica.settings.disk_slow_ms, self.replica.failure_detector.delay_ms)
 
     def _is_as_wanted(self, primary: Primary, members: tuple[NodeId, ...]) -> bool:
         return members == primary.view.members and not primary.asked - set(members)
@@ -195,7 +198,7 @@ class Asking:
         for node, follower in primary.followers.items():
             if node in primary.view.members:
                 continue
-            if not replica.peers.is_there(node) or not follower.has_entered:
+            if not follower.has_entered or not replica.peers.keeps_up(primary, node, replica.now_ms, self._patience_ms):
                 if follower.is_sent:
                     primary.let_go(node)
                     replica.serving.advance(primary)

@@ -33,11 +33,11 @@ class Backup:
             return
         if view.primary != new.sender or not is_sound(view.members) or new.start > new.stop:
             return
-        if view.epoch < replica.view.epoch:
+        if view.epoch < max(replica.view.epoch, replica.entered.epoch):
             self.outbox.send((new.sender,), Deposed(replica.node, replica.view))
             return
         replica.on_view(view)
-        if view.epoch > replica.entered.epoch:
+        if view.epoch > replica.entered.epoch or not replica.entered.members:
             if self._has_diverged(new):
                 return
             replica.enter(view, new.stop)

@@ -23,7 +23,7 @@ class Heartbeats:
             replica.node,
             is_answer,
             replica.view.epoch,
-            replica.entered.epoch,
+            replica.entered.epoch if replica.entered.members else 0,
             replica.primary is not None,
             replica.able,
             replica.log.adu,
@@ -53,7 +53,8 @@ class Heartbeats:
         primary = replica.primary
         if primary is not None and not standing.is_answer:
             follower = primary.followers[sender]
-            if not follower.has_entered or follower.acked < standing.adu:  # the view was lost, or an acknowledgement
+            is_ack_missing = not follower.has_entered or follower.acked < standing.adu
+            if standing.entered < primary.view.epoch or is_ack_missing:
                 self.outbox.send((sender,), replica.serving.new_view(primary))
         replica.settle()
 

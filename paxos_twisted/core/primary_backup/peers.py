@@ -75,17 +75,18 @@ class Peers:
         Args:
             patience_ms: so long a node may owe answers, if others are faster.
         """
-        stay = [node for node in primary.view.queue if self._keeps_up(primary, node, now_ms, patience_ms)]
+        stay = [node for node in primary.view.queue if self.keeps_up(primary, node, now_ms, patience_ms)]
         join = [
             node
             for node in sorted(primary.joining)
             if node not in primary.view.members
             and primary.followers[node].acked >= committed
-            and self._keeps_up(primary, node, now_ms, patience_ms)
+            and self.keeps_up(primary, node, now_ms, patience_ms)
         ]
         return (self.node, *stay, *join)
 
-    def _keeps_up(self, primary: Primary, node: NodeId, now_ms: int, patience_ms: int) -> bool:
+    def keeps_up(self, primary: Primary, node: NodeId, now_ms: int, patience_ms: int) -> bool:
+        """Whether it is there, and does not hold up the others for longer than `patience_ms`."""
         if not self.is_there(node):
             return False
         owing_since_ms = primary.followers[node].owing_since_ms

@@ -87,7 +87,10 @@ class PrimaryBackup(LogMember):
         self.nonce = rng.getrandbits(62) or 1
         """Names this incarnation in the views that it asks for."""
         self.entered: View = restored.entered or NOBODY_COUNTS
-        """The view whose updates this node takes; its epoch never goes down, also across restarts."""
+        """The view whose updates this node takes; its epoch never goes down, also across restarts. It has no
+        members if its record has rotted: then the node takes no updates until a primary tells a view again."""
+        if self.views.needs_majority and restored.lost_epoch > self.entered.epoch:
+            self.entered = View(restored.lost_epoch, ())
         self.lineage: deque[tuple[Epoch, Slot]] = deque(restored.lineage, LINEAGE_MAX)
         self.is_diverged = False
         """Mode no-partitions: this node has committed what the primary of a later epoch does not have."""
@@ -103,7 +106,7 @@ class PrimaryBackup(LogMember):
         self.views.drain()  # what the log says
         self.view = self.views.view
         """The newest view that this node knows."""
-        if self.entered.epoch > self.view.epoch:
+        if self.entered.members and self.entered.epoch > self.view.epoch:
             self.view = self.entered
             self.views.adopt(self.entered)
         self.view_changes = 0
@@ -370,7 +373,7 @@ class PrimaryBackup(LogMember):
         self.log.check_invariants()
         self.views.check_invariants()
         self.serving.check_invariants()
-        assert self.entered.epoch <= self.view.epoch
+        assert self.entered.epoch <= self.view.epoch or not self.entered.members
         assert is_sound(self.view.members)
         assert self.outbox.persisted < self.outbox.out.write_no
 
@@ -403,6 +406,8 @@ class PrimaryBackup(LogMember):
 
     def enter(self, view: View, stop: Slot) -> None:
         """Obey the primary of `view` from now on, and nobody of a lower epoch any more."""
+        if view.epoch == self.entered.epoch:
+            stop = ENDLESS  # again, as the record has rotted: the primary counts on what this node holds
         self.log.void_from(stop)
         self.entered = view
         self.lineage.append((view.epoch, stop))

@@ -6,7 +6,7 @@ import msgspec
 
 from paxos_twisted.core.engine import DecidedRun
 from paxos_twisted.core.primary_backup.held import Entry, HeldLog
-from paxos_twisted.core.primary_backup.view import View
+from paxos_twisted.core.primary_backup.view import Epoch, View
 from paxos_twisted.core.records import (
     Chosen,
     Entered,
@@ -36,6 +36,8 @@ class Restored(msgspec.Struct):
     """What follows the snapshot and is known to be committed, without a hole: to be applied again."""
     entered: View | None
     """The view that the node obeyed last."""
+    lost_epoch: Epoch
+    """The highest epoch that the node has entered by a record that cannot be read; 0: none."""
     lineage: list[tuple[int, Slot]]
     """(epoch, stop) of the views it obeyed."""
     view_kept: ViewKept | None
@@ -107,6 +109,7 @@ def restore(entries: Sequence[LogRecord], lost: Sequence[Header], snapshot: Slot
         log=log,
         decided=decided,
         entered=entered,
+        lost_epoch=max([0, *(header.rnd for header in lost if header.slot == NO_SLOT)]),
         lineage=lineage,
         view_kept=kept,
         view_records=view_records,

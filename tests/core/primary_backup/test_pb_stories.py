@@ -12,8 +12,8 @@ from paxos_twisted.core.engine import Batch, DiskState, LinkState
 from paxos_twisted.core.events import LeaderChanged, ViewChanged
 from paxos_twisted.core.primary_backup import PrimaryBackup
 from paxos_twisted.core.primary_backup.asking import JOIN_SLOTS
-from paxos_twisted.core.primary_backup.messages import Ack, Deposed, NewView, Resign, Update
-from paxos_twisted.core.records import Header, Held, ViewKept
+from paxos_twisted.core.primary_backup.messages import Ack, Commit, Deposed, NewView, Resign, Update
+from paxos_twisted.core.records import Entered, Header, Held, ViewKept
 from paxos_twisted.limits import LIMITS, Limits
 from paxos_twisted.types import NO_NODE, NodeId
 
@@ -398,6 +398,25 @@ def test_a_backup_whose_disk_hangs_is_not_waited_for() -> None:
     assert cluster[1].adu == 0
 
 
+def test_a_joining_node_whose_disk_hangs_is_not_waited_for() -> None:
+    """It had nearly everything, so nothing is committed without it. But it never gets far enough for a view."""
+    cluster, hung = world(), NodeId(3)
+    cluster.kill(hung)
+    cluster.propose(1, JOIN_SLOTS + 10)
+    cluster.run_until(lambda: cluster.answered == JOIN_SLOTS + 10)
+    primary = cluster[1].primary
+    assert primary is not None
+    cluster.is_lost = lambda _, message: isinstance(message, Ack) and message.sender == hung and message.slot >= 0
+    cluster.start(hung)
+    cluster.run_until(lambda: primary.followers[hung].is_sent)
+    cluster.propose(1)
+    cluster.settle()
+    cluster[1].on_message(hung, Ack(hung, primary.view.epoch, primary.followers[hung].join_mark))
+    cluster.run_until(lambda: hung in primary.joining)
+    cluster.propose(1)
+    cluster.run_until(lambda: cluster.answered == JOIN_SLOTS + 12)
+
+
 def settle_without(cluster: World, hung: NodeId) -> None:
     """Messages and writes, except those of one disk."""
     while cluster.under_way or any(cluster.machines[node].writes for node in cluster.ids if node != hung):
@@ -427,6 +446,46 @@ def test_a_node_that_has_lost_what_it_held_does_not_take_over_and_is_healed_by_t
     cluster.run_until(cluster.is_level)
     assert not engine.log.damaged
     assert text(engine) == cluster.line
+
+
+def restart_without_last_view(cluster: World, node: NodeId) -> None:
+    """The record of the last view that it has entered has rotted."""
+    machine = cluster.machines[node]
+    machine.engine = None
+    machine.rotten = {max(index for index, record in enumerate(machine.durable) if isinstance(record, Entered))}
+    cluster.start(node)
+
+
+def test_a_node_that_enters_its_view_again_keeps_what_it_has_acknowledged() -> None:
+    cluster = world()
+    cluster.is_lost = lambda _, message: isinstance(message, Commit | CatchUpReply)
+    answered = cluster.propose(1, 2)
+    cluster.settle()
+    assert (cluster.answered, cluster[2].adu) == (2, -1)
+    restart_without_last_view(cluster, NodeId(2))
+    cluster.run_until(lambda: cluster[2].entered == cluster[1].view)
+    cluster.kill(1)
+    cluster.run_until(lambda: cluster[2].takes_commands)
+    cluster.propose(2)
+    cluster.run_until(lambda: cluster.answered == 3)
+    assert text(cluster[2])[:2] == answered
+
+
+def test_a_node_that_has_lost_the_record_of_its_view_still_refuses_older_primaries() -> None:
+    cluster, node = world(), NodeId(3)
+    old = cluster[1].view
+    cluster.isolate(1)
+    cluster.run_until(lambda: cluster[node].entered.primary == 2)
+    cluster.isolate(node)
+    restart_without_last_view(cluster, node)
+    assert cluster[node].view == old, "it does not know either that the next view was decided"
+    cluster.seen.clear()
+    cluster[node].on_message(NodeId(1), NewView(NodeId(1), old, 0, 0))
+    cluster[node].on_message(NodeId(1), Update(NodeId(1), old.epoch, 0, b"\x01", -1, 1))
+    cluster.settle()
+    assert not any(isinstance(message, Ack) for _, _, message in cluster.seen)
+    cluster.heal()
+    cluster.run_until(cluster.is_level)
 
 
 def test_the_log_is_truncated_and_a_node_that_is_too_far_behind_is_offered_a_snapshot() -> None:

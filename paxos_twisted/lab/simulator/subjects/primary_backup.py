@@ -227,7 +227,8 @@ class PrimaryBackupInvariants(LogInvariants):
                     self.broken_promise(
                         f"PRO: the durable epoch of node {node} falls from {self.durable_epoch[node]} to {record.epoch}"
                     )
-                self._learn(View(record.epoch, record.members, record.nonce))
+                if record.members:  # else only the epoch is left of a record that has rotted
+                    self._learn(View(record.epoch, record.members, record.nonce))
                 self.durable_epoch[node] = record.epoch
             case ViewLog():
                 self.view_log.on_record(node, record.record)
