@@ -272,11 +272,12 @@ def _set(
         status = statuses[node.id]
         if isinstance(status, NodeStatus):
             identity = status.identity
-            if status.address not in ("", str(node.address)):  # it does not say while it starts
-                fail(
-                    f"node {one} has the address {status.address} in its own file, and {node.address} in "
-                    f"{config.path}: correct the one that is wrong. Nothing was changed"
-                )
+            for own, address in ((status.address, node.address), (status.http, node.http)):
+                if own not in ("", str(address)):  # it does not say while it starts
+                    fail(
+                        f"node {one} has the address {own} in its own file, and {address} in {config.path}: correct "
+                        "the one that is wrong. Nothing was changed"
+                    )
         elif node.id in known:
             identity = known[node.id]  # it is away, and stays a member
             if (str(node.address), str(node.http or "")) != (members[one].address, members[one].http):

@@ -111,6 +111,7 @@ def _status(state_hash: StateHash, node: "NodeService", parts: Parts) -> dict[st
         "settings": config.shared.digest_without_members(),
         "rescue": driver.participation.standing.rescue,
         "address": str(config.node(node.node).address),
+        "http": str(config.node(node.node).http or ""),
         "members": _members(config, driver),
         "since_ms": node.epochs.since_ms(),
         "learner": node.epochs.learner_status(),

@@ -156,7 +156,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
     leader: int = NO_NODE
     leader_address: str | None = None
     address: str = ""
-    """Its own, as its file has it."""
+    http: str = ""
+    """Its own addresses, as its file has them."""
     round: int = NO_ROUND
     adu: int = NO_SLOT
     applied: int = NO_SLOT

@@ -206,6 +206,11 @@ def test_a_node_moves_to_another_address(tmp_path: Path) -> None:
                     upkeep.paxosctl(cluster.config.path, "members", "set")
                 with pytest.raises(ClusterError, match="in its own file"):  # also where a seal has named the members
                     upkeep.paxosctl(half, "members", "set")
+                http, only_here = load(moved).node(THREE).http, tmp_path / "only-here.yml"
+                assert http is not None
+                only_here.write_text(moved.read_text().replace(str(http), f"localhost:{http.port}"))
+                with pytest.raises(ClusterError, match=f"{http} in its own file, and localhost"):
+                    upkeep.paxosctl(only_here, "members", "set")
                 upkeep.paxosctl(cluster.config.path, "backup", tmp_path / "by the old file", "--node", 3)
                 cluster.kill(ONE)
                 assert succeed("bankclient", "--config", moved, "deposit", 17, 100) == "account 17: balance 100\n"
