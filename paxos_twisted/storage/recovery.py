@@ -18,7 +18,7 @@ from zlib import crc32
 
 import msgspec
 
-from paxos_twisted.core.records import Bridge, Header, LogRecord, SnapshotTaken, is_about_views, span_index
+from paxos_twisted.core.records import Bridge, Entered, Header, LogRecord, SnapshotTaken, is_about_views, span_index
 from paxos_twisted.core.replicated import ReplicatedState, SnapshotError, digest_of, replay
 from paxos_twisted.core.standing import Standing
 from paxos_twisted.limits import LIMITS, Limits
@@ -190,10 +190,10 @@ class _Log:
         self.fatal: list[str] = []
         self.prefix = Prefix(last.first, limits.truncate_rows)
         # Every record below `_next` was looked at. `_open` is the unreadable one just before `_next`, whose header is
-        # known once the row behind it is read; `_header` is the header of a readable one there.
+        # known once the row behind it is read; `_headers` is what the copy of a readable one there may say.
         self._next = last.first
         self._open: str | None = None
-        self._header: Header | None = None
+        self._headers: tuple[Header, ...] = ()
         self._gone: list[int] = []  # unreadable records whose header is unreadable, too: one stretch of them
 
     def read(self, rows: Iterable[tuple[int, bytes]], is_atomic: bool, *, may_have_old: bool) -> None:
@@ -237,14 +237,15 @@ class _Log:
         header = record.header
         self.records.append(record)
         self.prefix.append(self._next, header, size)
-        self._header = header
+        # Early builds of 0.2.0 wrote no epoch into the header of a view.
+        self._headers = (header, Header()) if type(record) is Entered else (header,)
         self._next += 1
 
     def _unreadable(self, why: str) -> None:
         if self._open is not None:
             self._gone.append(self._next - 1)
         self._open = why
-        self._header = None
+        self._headers = ()
         self._next += 1
 
     def _know_previous(self, header: Header, where: str) -> None:
@@ -264,7 +265,7 @@ class _Log:
                 f"record {seq} {self._open}. {_meaning(header, self.covered)} (copy of its header in {where})"
             )
             self._open = None
-        elif self._header is not None and self._header != header:
+        elif self._headers and header not in self._headers:
             self.fatal.append(
                 f"record {seq} and the copy of its header in {where} disagree: one of them is an old one, and what the "
                 f"node promised or voted there is unknown"

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from stores import PIECES, log_records, sealed, taken, voted
 
-from paxos_twisted.core.records import Chosen, Header, LogRecord, Promised, Reached, SnapshotTaken
+from paxos_twisted.core.records import Chosen, Entered, Header, LogRecord, Promised, Reached, SnapshotTaken
 from paxos_twisted.storage.errors import StorageCorrupt
 from paxos_twisted.storage.recovery import Recovered, Stored, StoredPiece, recover
 from paxos_twisted.storage.seal import Last, Seal
@@ -164,6 +164,16 @@ def test_two_versions_of_the_truth_are_a_lost_disk() -> None:
     disk = Disk()
     disk.rows[3] = SEAL.seal(3, RECORDS[1].header, voted(10, rnd=1001))
     with pytest.raises(StorageCorrupt, match="record 3 and the copy of its header in record 4 disagree"):
+        disk.start()
+
+
+def test_the_header_of_a_view_has_its_epoch_or_none() -> None:
+    view = Entered(5, (NodeId(1), NodeId(2)), 1, 0)
+    disk = Disk([view])
+    disk.last = Last(1, Header(), 1)
+    assert disk.start().records == [view]
+    disk.last = Last(1, Header(rnd=4), 1)
+    with pytest.raises(StorageCorrupt, match="disagree"):
         disk.start()
 
 
