@@ -99,6 +99,8 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     """Where the node listens: `address`, unless --listen says otherwise."""
     http: Address | None
     """Where it answers HTTP; None: nowhere."""
+    http_listen: Address | None = None
+    """Where it listens for HTTP instead, if --http names all interfaces. Others still use `http`."""
     data_dir: Path
     """Absolute."""
 
@@ -168,11 +170,13 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
             ConfigError: there is no such node.
         """
         old = self.node(node_id)
+        is_everywhere = http is not None and http.is_wildcard and old.http is not None
         new = Node(
             id=old.id,
             address=old.address,
             listen=listen or old.listen,
-            http=http or old.http,
+            http=old.http if is_everywhere else http or old.http,
+            http_listen=http if is_everywhere else None,
             data_dir=Path(os.path.abspath(data_dir)) if data_dir else old.data_dir,
         )
         return msgspec.structs.replace(self, nodes=tuple(new if node is old else node for node in self.nodes))

@@ -113,7 +113,7 @@ def make_node(
     identity = Identity(node_file(config.certs, node.id), _warn) if config.is_encrypted else None
     if first_start:
         create(node.data_dir, config.shared.cluster, node.id)
-    own = _look_up_own([node.listen, node.http, extras.service])
+    own = _look_up_own([node.listen, node.http_listen or node.http, extras.service])
     return NodeService(
         config,
         node.id,
@@ -203,7 +203,8 @@ class NodeService(MultiService):
 
     def _add_children(self, environ: Mapping[str, str]) -> None:
         clock = cast(IReactorTime, self.reactor)
-        where = self.config.node(self.node).http
+        own = self.config.node(self.node)
+        where = own.http_listen or own.http
         if where is not None:
             site = site_of(self)
             if self.identity is not None:

@@ -193,7 +193,9 @@ def test_a_node_moves_to_another_address(tmp_path: Path) -> None:
         cluster.wait_ready()
         cluster.stop(THREE)
         program = [sys.executable, "-m", "paxos_twisted.node", "--config", str(moved), "--node-id", "3"]
-        with subprocess.Popen(program) as process:
+        http = load(moved).node(THREE).http
+        assert http is not None
+        with subprocess.Popen([*program, "--http", f"0.0.0.0:{http.port}"]) as process:  # as in a container
             try:
                 cluster.until(lambda: status() is not None, 60, "node 3 does not answer at its new address")
                 half = tmp_path / "half.yml"
@@ -206,8 +208,7 @@ def test_a_node_moves_to_another_address(tmp_path: Path) -> None:
                     upkeep.paxosctl(cluster.config.path, "members", "set")
                 with pytest.raises(ClusterError, match="in its own file"):  # also where a seal has named the members
                     upkeep.paxosctl(half, "members", "set")
-                http, only_here = load(moved).node(THREE).http, tmp_path / "only-here.yml"
-                assert http is not None
+                only_here = tmp_path / "only-here.yml"
                 only_here.write_text(moved.read_text().replace(str(http), f"localhost:{http.port}"))
                 with pytest.raises(ClusterError, match=f"{http} in its own file, and localhost"):
                     upkeep.paxosctl(only_here, "members", "set")
