@@ -38,6 +38,7 @@ from paxos_twisted.observe.node_api import (
     all_statuses,
     ask_all,
 )
+from paxos_twisted.replica.bridge import first_majority
 from paxos_twisted.types import NO_NODE, NodeId
 
 STARTING = NodeError("it reads its log")
@@ -153,22 +154,25 @@ def _show(settings: Settings, config: Config, statuses: Statuses) -> NoReturn:
     table = Table(box=None, pad_edge=False, header_style="dim")
     for name in ("node", "address", "part", "since", "slots", "up", ""):
         table.add_column(name, justify="right" if name in ("node", "slots", "up") else "left", no_wrap=bool(name))
-    members = {NodeId(member.node): member for member in newest.members}
+    members, notes = {NodeId(member.node): member for member in newest.members}, []
     for node in sorted({*members, *learners}):
         member, status = members.get(node), statuses.get(node, NodeError("not in this configuration"))
         address = str(config.node(node).address) if member is None else member.address
         date_ms = since_ms.get(node)
         since = "" if date_ms is None else time.strftime("%Y-%m-%d %H:%M", time.localtime(date_ms / 1000))
         if isinstance(status, NodeError):
-            table.add_row(str(node), address, "vote", since, "", "", str(status))
+            table.add_row(str(node), address, "vote", since, "", "", "")
+            notes.append(f"node {node}: {status}")
             continue
-        part, applied, word = "vote", status.applied, status.not_ready or status.role
+        part, applied, note = "vote", status.applied, status.not_ready
         if not any(one.identity for one in newest.members):  # the cluster has not begun: the node says why
             part = "new"
         elif status.learner is not None:
-            part, applied, word = "learner", status.learner.applied, f"{_progress(status.learner)}; is no member yet"
+            part, applied, note = "learner", status.learner.applied, _progress(status.learner)
         elif member is None or status.epoch != newest.epoch or status.identity != member.identity:
-            part, word = "none", "is no member with its present data directory"
+            part, note = "none", "it is no member with its present data directory"
+        if note:
+            notes.append(f"node {node}: {note}")
         table.add_row(
             str(node),
             address,
@@ -176,13 +180,15 @@ def _show(settings: Settings, config: Config, statuses: Statuses) -> NoReturn:
             since if part == "vote" else "",
             f"{applied + 1:,}",
             duration(status.uptime_s),
-            word,
+            "" if note else status.role,
         )
     console = Console(markup=False, highlight=False)
     may_fail = (len(newest.members) - 1) // 2
     size = len(newest.members)
     console.print(f"epoch {newest.epoch}: {size} member{'s' * (size > 1)}, {may_fail} of them may fail\n")
     console.print(table)
+    if notes:
+        console.print("", *notes, sep="\n", soft_wrap=True)
     if apart := _apart(statuses):
         console.print(f"\nBut {apart}.")
     said = [statuses.get(node) for node in members]
@@ -432,14 +438,17 @@ def _progress(learner: LearnerStatus | None) -> str:
 
 
 def _prepare(apis: dict[NodeId, NodeApi], newest: NodeStatus, wanted: list[MemberStatus], deadline: float) -> None:
-    """The nodes write snapshots now, so that clients need not wait for that. A minority without the leader gets half
-    of the time that is left. The others get nearly all of it; those that leave get none."""
+    """The nodes write snapshots now, so that clients need not wait for that. Those that clients would wait for get
+    nearly all of the time that is left. The others get half of it; those that leave get none."""
     order, begun = {"epoch": newest.epoch, "members": wanted}, time.monotonic()
+    before = [(seat.node, seat.identity) for seat in newest.seats]
+    first = [node for node in first_majority(before, [one.seat for one in wanted]) if node in apis]
+    needed = len(first) if newest.engine == "primary-backup" else len(wanted) // 2 + 1  # they are the first view
     while True:
         answers = ask_all(apis.values(), lambda api: api.order("prepare", order))
-        needed = [NodeId(one.node) for one in wanted if one.node in answers]
-        busy = [node for node in needed if _is_busy(answers[node])]
-        can_do_without = 2 * (len(needed) - len(busy)) > len(wanted) and newest.leader not in busy
+        busy = [NodeId(one.node) for one in wanted if one.node in answers and _is_busy(answers[NodeId(one.node)])]
+        busy.sort(key=lambda node: node not in first)
+        can_do_without = len({*first} - {*busy}) >= needed and newest.leader not in busy
         used_s, left_s = time.monotonic() - begun, deadline - time.monotonic()
         if not busy or (can_do_without and used_s >= left_s):
             return

@@ -128,6 +128,11 @@ class MemberStatus(msgspec.Struct, frozen=True):
     identity: str = ""
     """Of its data directory."""
 
+    @property
+    def seat(self) -> Seat:
+        """The same, as a seal names it."""
+        return Seat(NodeId(self.node), self.address, self.http, self.identity)
+
 
 NO_SOURCE: Final = "none of the nodes that it knows serves clients"
 """A `LearnerStatus.trouble`."""
@@ -203,7 +208,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     @property
     def seats(self) -> tuple[Seat, ...]:
         """The members, as a seal names them."""
-        return tuple(Seat(NodeId(one.node), one.address, one.http, one.identity) for one in self.members)
+        return tuple(one.seat for one in self.members)
 
 
 class _EventsPage(msgspec.Struct, frozen=True):

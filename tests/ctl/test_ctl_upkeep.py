@@ -182,15 +182,26 @@ def test_nothing_is_ordered_when_the_new_majority_has_died_during_the_preparatio
     assert not nodes.orders
 
 
-@pytest.mark.parametrize(("writing", "is_changed"), [([2], True), ([1], False), ([2, 3], False)])
-def test_a_change_waits_for_the_snapshots_of_the_leader_and_a_majority(
-    nodes: Nodes, writing: list[int], is_changed: bool
+@pytest.mark.parametrize(
+    ("engine", "size", "writing", "is_changed"),
+    [
+        pytest.param("multipaxos", 3, [3], True, id="not for a learner that comes later"),
+        pytest.param("multipaxos", 3, [2], False, id="so it is no substitute for a member"),
+        pytest.param("multipaxos", 5, [2], True, id="not for a minority"),
+        pytest.param("multipaxos", 5, [2, 4], False, id="for a majority"),
+        pytest.param("multipaxos", 5, [1], False, id="for the leader"),
+        pytest.param("primary-backup", 5, [2], False, id="for every backup of the first view"),
+        pytest.param("primary-backup", 5, [3], True, id="which has no learner in it"),
+    ],
+)
+def test_a_change_waits_for_the_snapshots_of_those_that_clients_would_wait_for(
+    nodes: Nodes, engine: str, size: int, writing: list[int], is_changed: bool
 ) -> None:
-    nodes.run(member(1), member(2), member(3))
-    nodes.at = {at: replace(one, leader=1) for at, one in nodes.at.items()}
+    nodes.run(*map(member, range(1, size + 1)))
+    nodes.at = {at: replace(one, leader=1, engine=engine) for at, one in nodes.at.items()}
     nodes.learn(3, identity="new disk")
     nodes.writing = writing
-    done = nodes.change("set")
+    done = nodes.change("replace 3 3")
     assert (bool(nodes.orders), "has no recent snapshot" in done.stderr) == (is_changed, not is_changed), done.stderr
 
 

@@ -46,8 +46,9 @@ def test_a_new_node_learns_first_and_a_removed_one_sends_clients_on(tmp_path: Pa
         for _ in range(2):  # it fetches the state, and then follows the log
             succeed("bankclient", "deposit", 17, 100, env=env)
             cluster.until(has_learned, 60, "node 3 does not learn")
-        rows = [line.split() for line in succeed("paxosctl", "members", env=env).splitlines()[-3:]]
-        assert [row[2] for row in rows] == ["vote", "vote", "learner"]
+        lines = succeed("paxosctl", "members", env=env).splitlines()
+        assert [line.split()[2] for line in lines[3:6]] == ["vote", "vote", "learner"]
+        assert lines[-1] == "node 3: has caught up"
         before = since_ms()
 
         def ann_at(node: NodeId) -> NodeApi:
