@@ -20,7 +20,7 @@ DATES = {
     ("paxos_twisted/clock.py", "twisted.internet.reactor"): "gives it a monotonic clock",
     ("paxos_twisted/node/service.py", "time.time_ns"): "dates of events",
     ("paxos_twisted/node/orders.py", "time.time_ns"): "when a backup was taken, and when certificates were taken back",
-    ("paxos_twisted/storage/since.py", "time.time_ns"): "when a node became a member",
+    ("paxos_twisted/storage/notes.py", "time.time_ns"): "when a node became a member",
     ("paxos_twisted/node/guard.py", "time.time_ns"): "when an order was given",
     ("paxos_twisted/ctl/user_commands.py", "time.gmtime"): "the same, for people",
     (

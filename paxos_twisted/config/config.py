@@ -22,6 +22,7 @@ from paxos_twisted.core.command import Seat
 from paxos_twisted.core.epaxos.settings import Settings as EPaxosSettings
 from paxos_twisted.core.primary_backup.settings import Settings as PrimaryBackupSettings
 from paxos_twisted.core.settings import Settings
+from paxos_twisted.core.standing import Standing
 from paxos_twisted.identity import FOLDER
 from paxos_twisted.limits import CONFIG_BYTES_MAX
 from paxos_twisted.quantities import Duration
@@ -180,6 +181,31 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
             data_dir=Path(os.path.abspath(data_dir)) if data_dir else old.data_dir,
         )
         return msgspec.structs.replace(self, nodes=tuple(new if node is old else node for node in self.nodes))
+
+    @property
+    def seats(self) -> tuple[Seat, ...]:
+        """Where the nodes are. A configuration does not know their data directories."""
+        return tuple(Seat(node.id, str(node.address), str(node.http or ""), "") for node in self.nodes)
+
+    def with_members(self, node_id: int, standing: Standing, noted: Sequence[Seat] = ()) -> "Config":
+        """The same configuration with the members that the data directory of a node knows, if the node is one of them.
+
+        Until the first seal these are the founders, at the addresses that were `noted` at the last start.
+        """
+        seats = standing.seats
+        if not seats and standing.has_taken_part:
+            seats = self._founders([node for node, _ in standing.founders], noted)
+        return self.with_seats(node_id, seats) if any(seat.node == node_id for seat in seats) else self
+
+    def _founders(self, ids: Sequence[NodeId], noted: Sequence[Seat]) -> tuple[Seat, ...]:
+        """The file may be ahead of a change of members: it may add a node, leave one out, or move one. Only if it moves
+        so many that the rest could not decide that, its addresses count at once. Empty: an address is unknown."""
+        old = {seat.node: seat for seat in noted if seat.node in ids}
+        known = old | {seat.node: seat for seat in self.seats if seat.node in ids}
+        moved = {node: seat for node, seat in old.items() if seat.address != known[node].address}
+        if 2 * len(moved) < len(ids):
+            known |= moved
+        return tuple(known[node] for node in ids) if len(known) == len(ids) else ()
 
     def with_seats(self, node_id: int, seats: Sequence[Seat]) -> "Config":
         """The same configuration with other members, as the cluster has decided. What only node `node_id` needs to know

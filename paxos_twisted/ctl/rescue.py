@@ -24,8 +24,8 @@ from paxos_twisted.observe.node_api import NodeStatus, all_statuses
 from paxos_twisted.storage.directory import DATABASE, Lock, enter_epoch, first_state, standing_of
 from paxos_twisted.storage.errors import StoreError
 from paxos_twisted.storage.examine import check_terms, examine, open_log
+from paxos_twisted.storage.notes import Since, noted_founders
 from paxos_twisted.storage.recovery import Recovered
-from paxos_twisted.storage.since import Since
 from paxos_twisted.types import NO_SLOT, NodeId
 
 
@@ -57,8 +57,7 @@ def rescue(settings: Settings, node: str, yes: bool) -> None:
     (one,) = chosen(config, node)
     path = config.node(one).data_dir
     standing = standing_of(path)
-    is_seated = any(seat.node == one for seat in standing.seats)
-    then = config.with_seats(one, standing.seats) if is_seated else config
+    then = config.with_members(one, standing, noted_founders(path))
     _check_others(settings, then, one, dict(standing.founders))
     try:
         rest = read_rest(then, one, path)
@@ -126,8 +125,8 @@ def read_rest(config: Config, one: NodeId, path: Path) -> Rest:
     lock = Lock(path)
     try:
         with contextlib.closing(open_log(path)) as connection:  # closing it copies the write-ahead file into the log
-            seal, recovered, terms = examine(path, connection, config.shared.cluster, one)
-        check_terms(path, terms or {}, config.shared.terms)
+            seal, recovered, _ = found = examine(path, connection, config.shared.cluster, one)
+        check_terms(path, found, config.shared.terms)
     finally:
         lock.release()
     if recovered.snapshot_lost is not None:

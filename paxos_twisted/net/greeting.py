@@ -82,7 +82,7 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
         if hello.settings != self.settings:
             text = (
                 f"nodes {hello.sender} and {self.node} have different settings (engine, application, alpha, timeouts, "
-                "members …): give both the same cluster file"
+                "members …): give both the same cluster file. If one of them has moved, type: paxosctl members set"
             )
             return Rejected("settings", text)
         return None

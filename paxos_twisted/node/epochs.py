@@ -52,7 +52,7 @@ from paxos_twisted.replica.tail import Ended, Place, Tail
 from paxos_twisted.storage.archive import Passage, PassageError
 from paxos_twisted.storage.backup import Backup, BackupError
 from paxos_twisted.storage.directory import FirstState, enter_epoch, first_state, is_full
-from paxos_twisted.storage.since import Since
+from paxos_twisted.storage.notes import Since
 from paxos_twisted.types import NO_NODE, NO_SLOT, NodeId
 
 if TYPE_CHECKING:

@@ -63,6 +63,7 @@ from paxos_twisted.replica.bridge import arrive
 from paxos_twisted.replica.driver import TICK_MS, Driver
 from paxos_twisted.replica.inputs import Inputs
 from paxos_twisted.storage.directory import create, told_by
+from paxos_twisted.storage.notes import note_founders, noted_founders
 from paxos_twisted.storage.recovery import Recovered, bridged
 from paxos_twisted.storage.sqlite_store import SqliteStore
 from paxos_twisted.types import NodeId
@@ -148,7 +149,7 @@ class NodeService(MultiService):
         super().__init__()
         format_no, standing = told_by(config.node(node).data_dir)
         self._written = config
-        self.config = config = _with_members(config, node, standing)
+        self.config = config = config.with_members(node, standing, noted_founders(config.node(node).data_dir))
         self.node = node
         self.reactor = reactor
         self.audit = audit
@@ -343,6 +344,8 @@ class NodeService(MultiService):
 
     def _begin(self, parts: Parts, recovered: Recovered) -> None:
         """The first parts of this process are there: listen, dial, and let time pass."""
+        if not recovered.standing.seats:
+            note_founders(self.store.path, self.config.seats)  # it blocks, but nobody is served yet
         self._attend(parts)
         self.turn.after = self._after_turn
         self.inputs.flush()  # applies what the log holds behind the snapshot
@@ -372,7 +375,7 @@ class NodeService(MultiService):
         self.store.hand_over()
         await self._last_write[1]
         if not (self.is_stopping or self.failure):
-            self.config = _with_members(self._written, self.node, standing)
+            self.config = self._written.with_members(self.node, standing)
             self._join(bridged(driver.participation.identity, self.store.durable_seq, standing), learned)
 
     async def start_anew(self, standing: Standing, replace_log: "Callable[[], Deferred[None]]") -> None:
@@ -386,7 +389,7 @@ class NodeService(MultiService):
         except Exception:
             self._recovered.callback(None)
             raise
-        self.config = _with_members(self._written, self.node, standing)
+        self.config = self._written.with_members(self.node, standing)
         self.store = self._new_store()
         self._open_store()
 
@@ -587,11 +590,6 @@ def _has_its_id(driver: Driver) -> bool:
     """Not if another data directory has it now. Then this node must not dial: peers keep one stream for each id."""
     participation = driver.participation
     return dict(participation.standing.founders).get(driver.node) in (None, participation.identity)
-
-
-def _with_members(config: Config, node: NodeId, standing: Standing) -> Config:
-    """The configuration with the members that the cluster has decided on, if this node is one of them."""
-    return config.with_seats(node, standing.seats) if any(seat.node == node for seat in standing.seats) else config
 
 
 def _warn(text: str) -> None:

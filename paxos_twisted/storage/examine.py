@@ -56,10 +56,7 @@ def examine(path: Path, connection: sqlite3.Connection, cluster: str, node: Node
         _check_owner(path, about, cluster, node)
         seal = Seal(*about[1:], about.format)
         recovered = recover(database.read_all(connection, seal), seal)
-        terms = database.read_terms(connection, seal)
-        if terms is not None and recovered.standing.seats:
-            terms.pop("nodes", None)  # a seal has named them, not the configuration
-        return Examined(seal, recovered, terms)
+        return Examined(seal, recovered, database.read_terms(connection, seal))
     except sqlite3.Error as error:
         raise database.judged(error, DATABASE) from error
 
@@ -73,12 +70,17 @@ def _check_owner(path: Path, about: About, cluster: str, node: NodeId) -> None:
         raise StoreForeign(f"{path} belongs to node {about.node} of cluster {cluster!r}, not to node {node}")
 
 
-def check_terms(path: Path, written: Mapping[str, str], wanted: Mapping[str, str]) -> None:
+def check_terms(path: Path, found: Examined, wanted: Mapping[str, str]) -> None:
     """Compare the settings that a log was written with with those that it is to be used with.
 
     Raises:
         StoreForeign: one of them has changed.
     """
+    written, standing = dict(found.terms or {}), found.recovered.standing
+    if standing.founders and not standing.seats:
+        written["nodes"] = ", ".join(str(node) for node, _ in standing.founders)
+    elif standing.seats or not found.recovered.records:  # a seal has named the members, or there are none yet
+        written.pop("nodes", None)
     changes = [
         f"{name} {value} (the configuration says {wanted.get(name)})"
         for name, value in written.items()

@@ -264,9 +264,9 @@ class SqliteStore:
             given_up.callback(self._lock.release)
             self._connection = open_log(path, self._factory)
             given_up.callback(self._connection.close)
-            seal, recovered, terms = examine(path, self._connection, self._cluster, self._node)
-            if terms is not None and self._terms is not None:
-                check_terms(path, terms, self._terms)
+            seal, recovered, terms = found = examine(path, self._connection, self._cluster, self._node)
+            if self._terms is not None:
+                check_terms(path, found, self._terms)
             if terms is None and self._terms is not None:
                 with _unless_full():
                     self._connection.execute(database.SET_META, ("terms", seal.seal_terms(self._terms)))

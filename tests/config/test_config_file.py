@@ -17,8 +17,10 @@ from paxos_twisted.config.cluster_file import ClusterFile, keys_of
 from paxos_twisted.config.config import Config, ConfigError, load, make_config, parse
 from paxos_twisted.config.reference import every_key, with_table
 from paxos_twisted.core.settings import Settings
+from paxos_twisted.core.standing import Standing
 from paxos_twisted.limits import ALPHA_MAX, CONFIG_BYTES_MAX, LIMITS
 from paxos_twisted.replica import driver
+from paxos_twisted.types import NodeId
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -690,3 +692,26 @@ def test_epaxos_is_told_its_own_settings_and_refuses_those_of_leaders() -> None:
             parse(HEAD + lines + ONE)
         assert len(raised.value.problems) == 1
         assert f": {key}: " in raised.value.problems[0]
+
+
+@pytest.mark.parametrize(
+    ("file", "has_notes", "used"),
+    [
+        pytest.param({1: 1, 2: 2, 3: 3, 4: 4, 5: 5}, False, {1: 1, 2: 2, 3: 3}, id="more nodes"),
+        pytest.param({1: 1}, True, {1: 1, 2: 2, 3: 3}, id="fewer"),
+        pytest.param({1: 1}, False, {1: 1}, id="nobody knows where they are, so the store refuses"),
+        pytest.param({1: 1, 2: 2, 3: 9}, True, {1: 1, 2: 2, 3: 3}, id="another node moves"),
+        pytest.param({1: 9, 2: 2, 3: 3}, True, {1: 9, 2: 2, 3: 3}, id="this node moves"),
+        pytest.param({1: 1, 2: 8, 3: 9}, True, {1: 1, 2: 8, 3: 9}, id="most nodes move"),
+    ],
+)
+def test_a_founder_keeps_its_peers_whatever_the_file_lists(
+    file: dict[int, int], has_notes: bool, used: dict[int, int]
+) -> None:
+    def config(ports: dict[int, int]) -> Config:
+        nodes = [f"{{id: {one}, address: '127.0.0.1:710{port}', data_dir: d{one}}}" for one, port in ports.items()]
+        return parse(f"cluster: c\napplication: kv\nnodes: [{', '.join(nodes)}]")
+
+    noted = config({1: 1, 2: 2, 3: 3}).seats if has_notes else ()
+    standing = Standing(founders=tuple((NodeId(node), "disk") for node in (1, 2, 3)), is_member=True)
+    assert config(file).with_members(1, standing, noted).shared == config(used).shared

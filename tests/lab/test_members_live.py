@@ -162,6 +162,26 @@ def test_three_become_five_then_seven_then_three(tmp_path: Path) -> None:
         assert succeed("bankclient", "--config", path, "balance", 17) == "account 17: balance 300\n"
 
 
+def test_a_founder_restarts_with_the_file_of_a_change_that_is_still_to_come(tmp_path: Path) -> None:
+    """The file moves node 1. It has node 4 in place of node 3, which node 2 needs for a majority."""
+    with LocalCluster.create(tmp_path) as cluster:
+        file, two = yaml.safe_load(cluster.config_path.read_text()), NodeId(2)
+        cluster.start()
+        cluster.wait_ready()
+        succeed("bankclient", "--config", cluster.config_path, "deposit", 17, 100)
+        cluster.kill(ONE, two)
+        file["nodes"][0]["address"], address, http = (f"127.0.0.1:{port}" for port in free_ports(3))
+        file["nodes"][2] = {"id": 4, "address": address, "http": http, "data_dir": "data/4"}
+        cluster.config_path.write_text(yaml.safe_dump(file))
+        cluster.start(two)
+        cluster.wait_ready(two)
+        assert succeed("bankclient", "--config", cluster.config_path, "deposit", 17, 1) == "account 17: balance 101\n"
+        assert [member.node for member in cluster.apis[two].status().members] == [1, 2, 3]
+        cluster.kill(two, THREE)
+        told = succeed("paxosctl", "--config", cluster.config_path, "rescue", 2, "--yes")
+        assert "epoch 0, nodes 1, 2, 3" in told
+
+
 def test_a_cluster_grows_in_steps_in_which_its_members_stay_a_majority(tmp_path: Path) -> None:
     with LocalCluster.create(tmp_path, 2) as cluster:
         path, new = cluster.config.path, [NodeId(node) for node in (2, 3, 4, 5)]

@@ -11,7 +11,7 @@ from cluster_tools import run, succeed
 from paxos_twisted.lab.local.cluster import LocalCluster
 from paxos_twisted.observe.node_api import NodeStatus
 from paxos_twisted.storage.directory import create
-from paxos_twisted.storage.since import Since
+from paxos_twisted.storage.notes import Since
 from paxos_twisted.types import NodeId
 
 pytestmark = pytest.mark.integration

@@ -193,10 +193,11 @@ TERMS = {"engine": "multipaxos", "nodes": "1, 2, 3"}
 
 @pytest.mark.parametrize("is_old", [False, True], ids=["new", "made before settings were noted down"])
 def test_a_log_is_used_only_with_the_settings_it_was_written_with(tmp_path: Path, is_old: bool) -> None:
-    new_store(tmp_path, **({} if is_old else {"terms": TERMS})).close()
-    for _ in range(2):
+    new_store(tmp_path, **({} if is_old else {"terms": {**TERMS, "nodes": "1, 2, 7"}})).close()
+    for _ in range(2):  # the nodes are free until the founders are noted down
         store = Store(tmp_path, terms=TERMS)
         store.open()
+        store.write(Standing(founders=tuple((NodeId(node), "a") for node in (1, 2, 3))))
         store.close()
     with pytest.raises(StoreForeign, match=r"written with nodes 1, 2, 3 \(the configuration says 1, 2, 3, 4, 5\)"):
         Store(tmp_path, terms={**TERMS, "nodes": "1, 2, 3, 4, 5"}).open()

@@ -1,0 +1,61 @@
+"""What a node notes about the members, in small files beside its log. No rule of safety depends on these files, and no
+node ends because one cannot be read or written."""
+
+import time
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from paxos_twisted.address import parse_address
+from paxos_twisted.core.command import Seat
+
+SINCE: Final = "since.json"
+FOUNDERS: Final = "founders.json"
+
+
+class Since:
+    """Since when each member is one, as far as this node has seen it. Reads the file when it is made."""
+
+    def __init__(self, folder: Path) -> None:
+        self.dates_ms: dict[str, int] = {}
+        """Since 1970, by the identity of a data directory. Replaced as a whole, so any thread may read it."""
+        self._file = folder / SINCE
+        with suppress(OSError, ValueError):
+            self.dates_ms = msgspec.json.decode(self._file.read_bytes(), type=dict[str, int])
+
+    def note(self, identities: Iterable[str]) -> bool:
+        """These are the members now. Whether that is news, which should be saved."""
+        before, now_ms = self.dates_ms, time.time_ns() // 1_000_000
+        self.dates_ms = {identity: before.get(identity, now_ms) for identity in identities}
+        return self.dates_ms != before
+
+    def save(self) -> None:
+        """Write the file. It blocks."""
+        _save(self._file, self.dates_ms)
+
+
+def note_founders(folder: Path, seats: tuple[Seat, ...]) -> None:
+    """Note where the members are, as long as no seal has named them: the next configuration may leave one out."""
+    if seats != noted_founders(folder):
+        _save(folder / FOUNDERS, seats)
+
+
+def noted_founders(folder: Path) -> tuple[Seat, ...]:
+    """What `note_founders` has written; nothing if it cannot be read."""
+    with suppress(OSError, ValueError):
+        seats = msgspec.json.decode((folder / FOUNDERS).read_bytes(), type=tuple[Seat, ...])
+        for seat in seats:
+            parse_address(seat.address)
+            parse_address(seat.http or seat.address)
+        return seats
+    return ()
+
+
+def _save(file: Path, value: object) -> None:
+    unfinished = file.with_suffix(".new")
+    with suppress(OSError):
+        unfinished.write_bytes(msgspec.json.encode(value))
+        unfinished.replace(file)
