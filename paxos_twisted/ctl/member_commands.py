@@ -169,8 +169,10 @@ def _show(settings: Settings, config: Config, statuses: Statuses) -> NoReturn:
             part = "new"
         elif status.learner is not None:
             part, applied, note = "learner", status.learner.applied, _progress(status.learner)
-        elif member is None or status.epoch != newest.epoch or status.identity != member.identity:
+        elif member is None or status.identity != member.identity:
             part, note = "none", "it is no member with its present data directory"
+        elif status.epoch != newest.epoch:
+            note = f"it is still in epoch {status.epoch}. If it stays there, restart it with the newest file"
         if note:
             notes.append(f"node {node}: {note}")
         table.add_row(

@@ -426,10 +426,10 @@ class Epochs(Service):
             learner.forget()
         if not learner.has_state:
             apis = self._apis_at(standing.seats or self._named)
-            statuses = all_statuses({node: api.with_timeout(TIMEOUT_S) for node, api in apis.items()})
-            seen = [status for status in statuses.values() if isinstance(status, NodeStatus)]
-            seen = [status for status in seen if status.cluster == self._node.config.shared.cluster]
+            seen = self._statuses(apis)
             found = _newest(seen, apis, standing, identity, place)
+            if found is None and standing.has_taken_part:
+                return self._search_file(apis, standing, identity, place)
             if not standing.founders and (found is None or found.state is None):
                 has_source = any(one.ready for one in seen)
                 if not has_source or learner.status.trouble == NO_SOURCE:
@@ -442,6 +442,25 @@ class Epochs(Service):
         seal, learned = ended
         first = first_majority(before, seal.members)
         return Found(Epoch(seal.epoch + 1, seal.members, learner.rescue, seal.leader, first), learned=learned)
+
+    def _search_file(
+        self, asked: dict[NodeId, NodeApi], standing: Standing, identity: str, place: Place
+    ) -> Found | None:
+        """All members that this node knows may have gone while it was away. Other nodes of its file count only if they
+        have this data directory for a member: they might belong to another cluster of the same name."""
+        node = self._node
+        apis = {
+            other: api
+            for other, api in apis_of(node.file, PATIENCE_S, node.identity).items()
+            if other != node.node and (other not in asked or api.address != asked[other].address)
+        }
+        seen = [status for status in self._statuses(apis) if identity in [one.identity for one in status.members]]
+        return _newest(seen, apis, standing, identity, place)
+
+    def _statuses(self, apis: dict[NodeId, NodeApi]) -> list[NodeStatus]:
+        """Of those nodes that answer, and belong to a cluster of this name."""
+        told = all_statuses({node: api.with_timeout(TIMEOUT_S) for node, api in apis.items()}).values()
+        return [one for one in told if isinstance(one, NodeStatus) and one.cluster == self._node.config.shared.cluster]
 
     def _found(self, found: Found | None, parts: Parts) -> None:
         if found is None or parts is not self._node.parts or self._node.inputs.is_stopped or not self.running:

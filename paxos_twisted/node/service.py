@@ -148,7 +148,8 @@ class NodeService(MultiService):
     ) -> None:
         super().__init__()
         format_no, standing = told_by(config.node(node).data_dir)
-        self._written = config
+        self.file = config
+        """The configuration as it is written; `config` has the members in it."""
         self.config = config = config.with_members(node, standing, noted_founders(config.node(node).data_dir))
         self.node = node
         self.reactor = reactor
@@ -375,7 +376,7 @@ class NodeService(MultiService):
         self.store.hand_over()
         await self._last_write[1]
         if not (self.is_stopping or self.failure):
-            self.config = self._written.with_members(self.node, standing)
+            self.config = self.file.with_members(self.node, standing)
             self._join(bridged(driver.participation.identity, self.store.durable_seq, standing), learned)
 
     async def start_anew(self, standing: Standing, replace_log: "Callable[[], Deferred[None]]") -> None:
@@ -389,7 +390,7 @@ class NodeService(MultiService):
         except Exception:
             self._recovered.callback(None)
             raise
-        self.config = self._written.with_members(self.node, standing)
+        self.config = self.file.with_members(self.node, standing)
         self.store = self._new_store()
         self._open_store()
 

@@ -280,3 +280,26 @@ def test_a_member_that_has_lost_its_disk_is_told_who_the_members_are(tmp_path: P
         upkeep.paxosctl(newest, "members", "set", "--wait=100s")
         cluster.kill(NodeId(4))
         assert succeed("bankclient", "--config", newest, "deposit", 17, 1) == "account 17: balance 101\n"
+
+
+@pytest.mark.long
+def test_a_member_that_knows_none_of_the_present_ones_finds_them_in_its_file(tmp_path: Path) -> None:
+    """It is away while all others are replaced."""
+    with LocalCluster.create(tmp_path, 4) as cluster:
+        path, (_, *old), new = cluster.config.path, cluster.members[:5], cluster.members[5:]
+        cluster.start()
+        cluster.wait_ready()
+        upkeep.leave(cluster, new)
+        cluster.until(lambda: getattr(cluster.statuses()[ONE], "epoch", 0) == 1, 60, "node 1 misses the change")
+        cluster.kill(ONE)
+        for node in new:
+            upkeep.empty(cluster, node)
+        cluster.start(*new)
+        upkeep.wait_answering(cluster, *new)
+        for one, other in zip(old, new, strict=True):
+            upkeep.paxosctl(path, "members", "replace", one, other, "--wait=100s")
+        succeed("bankclient", "--config", path, "deposit", 17, 100)
+        cluster.kill(*old, *new[:2])
+        cluster.start(ONE)
+        cluster.wait_ready(ONE)
+        assert succeed("bankclient", "--config", path, "balance", 17) == "account 17: balance 100\n"
