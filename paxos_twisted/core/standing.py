@@ -2,7 +2,7 @@
 other of that. The rules are in `paxos_twisted.replica.participation`. [rule 53]
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import Annotated
 
 import msgspec
@@ -97,6 +97,20 @@ def has_taken_over(members: Collection[str], arrived: Collection[str]) -> bool:
     """Whether a majority of these data directories is among those that have arrived in their epoch. Until then the
     nodes that have left may be the only ones with the state. [rule 38]"""
     return sum(identity in arrived for identity in members) > len(members) // 2
+
+
+def first_majority(before: Collection[tuple[NodeId, str]], seats: Sequence[Seat]) -> list[NodeId]:
+    """Who begins an epoch at once: the members that stay, and as few learners as a majority needs. `before`: ids and
+    data directories of the members until now."""
+    staying = [seat.node for seat in seats if (seat.node, seat.identity) in before]
+    new = sorted(seat.node for seat in seats if seat.node not in staying)
+    return staying + new[: max(len(seats) // 2 + 1 - len(staying), 0)]
+
+
+def needed_learners(before: Collection[tuple[NodeId, str]], seats: Sequence[Seat]) -> list[NodeId]:
+    """The learners in the `first_majority`."""
+    first = first_majority(before, seats)
+    return [seat.node for seat in seats if seat.node in first and (seat.node, seat.identity) not in before]
 
 
 def gone(node: NodeId, epoch: int, seats: tuple[Seat, ...]) -> str:

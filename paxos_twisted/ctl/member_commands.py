@@ -12,7 +12,7 @@ from rich.table import Table
 from paxos_twisted.address import connect, parse_address
 from paxos_twisted.config.config import Config
 from paxos_twisted.core.primary_backup.settings import NO_PARTITIONS
-from paxos_twisted.core.standing import has_taken_over
+from paxos_twisted.core.standing import first_majority, has_taken_over
 from paxos_twisted.ctl.command_line import (
     EXIT_CODES,
     EXIT_OK,
@@ -38,7 +38,6 @@ from paxos_twisted.observe.node_api import (
     all_statuses,
     ask_all,
 )
-from paxos_twisted.replica.bridge import first_majority
 from paxos_twisted.types import NO_NODE, NodeId
 
 STARTING = NodeError("it reads its log")

@@ -27,7 +27,7 @@ from twisted.logger import Logger
 from paxos_twisted.address import parse_address
 from paxos_twisted.core.command import Seal, Seat
 from paxos_twisted.core.records import SnapshotPiece, SnapshotTaken
-from paxos_twisted.core.standing import Standing, gone, standing_in
+from paxos_twisted.core.standing import Standing, first_majority, gone, needed_learners, standing_in
 from paxos_twisted.formats import problem_of
 from paxos_twisted.limits import REDIAL_MAX_S
 from paxos_twisted.net.peers import LATER_S, PACE_S
@@ -45,7 +45,7 @@ from paxos_twisted.observe.node_api import (
     all_statuses,
     apis_of,
 )
-from paxos_twisted.replica.bridge import cross, cross_as_learner, first_majority, needed_learners
+from paxos_twisted.replica.bridge import cross, cross_as_learner
 from paxos_twisted.replica.inputs import Inputs
 from paxos_twisted.replica.spans import PREPARED_MS
 from paxos_twisted.replica.tail import Ended, Place, Tail

@@ -7,14 +7,13 @@ it writes the pieces of one beforehand, and they count only from this write on. 
 beforehand, too: see `paxos_twisted.replica.spans`.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 
 import msgspec
 
-from paxos_twisted.core.command import Seat
 from paxos_twisted.core.engine import DecidedRun, LinkState
 from paxos_twisted.core.records import Bridge, SnapshotTaken
-from paxos_twisted.core.standing import Standing
+from paxos_twisted.core.standing import Standing, first_majority
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.spans import Spans, plain
 from paxos_twisted.types import NO_NODE, NodeId
@@ -60,20 +59,6 @@ def _write(
     driver.writes.add(Bridge(spans.slot, plain(runs), standing, formats, tuple(spans.sums)))
     driver.writes.submit((), 0)
     return standing
-
-
-def first_majority(before: Collection[tuple[NodeId, str]], seats: Sequence[Seat]) -> list[NodeId]:
-    """Who begins an epoch at once: the members that stay, and as few learners as a majority needs. `before`: ids and
-    data directories of the members until now."""
-    staying = [seat.node for seat in seats if (seat.node, seat.identity) in before]
-    new = sorted(seat.node for seat in seats if seat.node not in staying)
-    return staying + new[: max(len(seats) // 2 + 1 - len(staying), 0)]
-
-
-def needed_learners(before: Collection[tuple[NodeId, str]], seats: Sequence[Seat]) -> list[NodeId]:
-    """The learners in the `first_majority`."""
-    first = first_majority(before, seats)
-    return [seat.node for seat in seats if seat.node in first and (seat.node, seat.identity) not in before]
 
 
 def arrive(driver: Driver, before: Standing, leader: NodeId, now_ms: int, apart_ms: int = 0) -> None:
