@@ -187,29 +187,28 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         """Where the nodes are. A configuration does not know their data directories."""
         return tuple(Seat(node.id, str(node.address), str(node.http or ""), "") for node in self.nodes)
 
-    def with_members(self, node_id: int, standing: Standing, noted: Sequence[Seat] = ()) -> "Config":
-        """The same configuration with the members that the data directory of a node knows, if the node is one of them.
+    def seats_of(self, node_id: int, standing: Standing, noted: Sequence[Seat] = ()) -> tuple[Seat, ...]:
+        """The members that a node goes by. `standing`: of its data directory. Empty: an address is unknown.
 
-        Until the first seal these are the founders, at the addresses that were `noted` at the last start.
+        Until the first seal these are the founders, at their `noted` addresses: the file may be ahead of a change. But
+        if it moves so many that the rest could not decide the change, those that move go by the file. If it moves
+        exactly half of them, all do.
         """
-        seats = standing.seats
-        if not seats and standing.has_taken_part:
-            seats = self._founders([node for node, _ in standing.founders], noted)
-        return self.with_seats(node_id, seats) if any(seat.node == node_id for seat in seats) else self
-
-    def _founders(self, ids: Sequence[NodeId], noted: Sequence[Seat]) -> tuple[Seat, ...]:
-        """The file may be ahead of a change of members: it may add a node, leave one out, or move one. Only if it moves
-        so many that the rest could not decide that, its addresses count at once. Empty: an address is unknown."""
+        if standing.seats or not standing.has_taken_part:
+            return standing.seats or self.seats
+        ids = [node for node, _ in standing.founders]
         old = {seat.node: seat for seat in noted if seat.node in ids}
         known = old | {seat.node: seat for seat in self.seats if seat.node in ids}
         moved = {node: seat for node, seat in old.items() if seat.address != known[node].address}
-        if 2 * len(moved) < len(ids):
+        if not (2 * len(moved) == len(ids) or (2 * len(moved) > len(ids) and node_id in moved)):
             known |= moved
         return tuple(known[node] for node in ids) if len(known) == len(ids) else ()
 
     def with_seats(self, node_id: int, seats: Sequence[Seat]) -> "Config":
         """The same configuration with other members, as the cluster has decided. What only node `node_id` needs to know
-        of itself stays; it must be one of them."""
+        of itself stays. If it is none of them, nothing changes."""
+        if all(seat.node != node_id for seat in seats):
+            return self
         own = self.node(node_id)
         nodes = []
         for seat in sorted(seats, key=lambda seat: seat.node):

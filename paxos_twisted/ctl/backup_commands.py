@@ -106,7 +106,7 @@ def present_members(settings: Settings, config: Config, apis: dict[NodeId, NodeA
     if not seen:
         return apis
     newest = max(seen, key=lambda status: status.epoch)
-    return {NodeId(one.node): settings.api(config, one) for one in newest.members}
+    return {NodeId(one.node): settings.api(config, one) for one in newest.later_members or newest.members}
 
 
 def least_busy(apis: dict[NodeId, NodeApi]) -> NodeApi | None:

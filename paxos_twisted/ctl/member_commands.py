@@ -103,7 +103,7 @@ def _look(settings: Settings, config: Config, named: Collection[int] = (), deadl
     asked = {(node.id, str(node.http)) for node in config.nodes}
     while elsewhere := [  # these may know of yet newer members
         one
-        for one in _newest(statuses).members
+        for one in _newest(statuses).later_members or _newest(statuses).members
         if one.http and (one.node, one.http) not in asked and not (one.node in named and one.node in config.members)
     ]:
         asked |= {(NodeId(one.node), one.http) for one in elsewhere}
@@ -122,7 +122,7 @@ def _newest(statuses: Statuses) -> NodeStatus:
     seen = [status for status in statuses.values() if isinstance(status, NodeStatus) and status.members]
     if not seen:
         fail("no node answers: " + "; ".join(f"node {node}: {seen}" for node, seen in statuses.items()), EXIT_UNKNOWN)
-    return max(seen, key=lambda status: (status.epoch, status.applied, any(one.identity for one in status.members)))
+    return max(seen, key=lambda one: (one.epoch, one.ready, one.applied, any(seat.identity for seat in one.members)))
 
 
 def _apart(statuses: Statuses) -> str:
@@ -299,7 +299,7 @@ def _set(
     up = [NodeId(member.node) for member in wanted if _is_there(member, statuses)]
     # Who has forgotten something gets the state anew in the next epoch, also if it keeps its data directory.
     shut_out = {node for node in up if _is_shut_out(statuses.get(node), newest)}
-    if {*wanted} == {*newest.members} and not shut_out:
+    if {*wanted} == {*newest.members} and not shut_out and not any(_is_astray(statuses[node], newest) for node in up):
         _wait_for_majority(settings, config, newest, deadline)
         click.echo("nothing to do: these are the members", err=True)
         if not newest.epoch:
@@ -403,6 +403,13 @@ def _wait_for_majority(settings: Settings, config: Config, newest: NodeStatus, d
 
 def _is_shut_out(status: NodeStatus | NodeError | None, newest: NodeStatus) -> bool:
     return isinstance(status, NodeStatus) and (status.role, status.epoch) == ("forgotten", newest.epoch)
+
+
+def _is_astray(status: NodeStatus | NodeError, newest: NodeStatus) -> bool:
+    """Before the first seal a member may have other addresses than the majority, which then refuses it."""
+    if not isinstance(status, NodeStatus) or status.epoch != newest.epoch or status.learner is not None:
+        return False
+    return {(one.node, one.address) for one in status.members} != {(one.node, one.address) for one in newest.members}
 
 
 def _wait_for_learners(apis: dict[NodeId, NodeApi], newest: NodeStatus, deadline: float) -> None:

@@ -20,11 +20,11 @@ from paxos_twisted.core.registry import ENGINES
 from paxos_twisted.core.replicated import ReplicatedState
 from paxos_twisted.core.standing import Standing
 from paxos_twisted.ctl.command_line import Settings, chosen, fail, print_json, with_settings
-from paxos_twisted.observe.node_api import NodeStatus, all_statuses
+from paxos_twisted.observe.node_api import MemberStatus, NodeStatus, all_statuses
 from paxos_twisted.storage.directory import DATABASE, Lock, enter_epoch, first_state, standing_of
 from paxos_twisted.storage.errors import StoreError
 from paxos_twisted.storage.examine import check_terms, examine, open_log
-from paxos_twisted.storage.notes import Since, noted_founders
+from paxos_twisted.storage.notes import Later, Since, noted_founders
 from paxos_twisted.storage.recovery import Recovered
 from paxos_twisted.types import NO_SLOT, NodeId
 
@@ -57,7 +57,9 @@ def rescue(settings: Settings, node: str, yes: bool) -> None:
     (one,) = chosen(config, node)
     path = config.node(one).data_dir
     standing = standing_of(path)
-    then = config.with_members(one, standing, noted_founders(path))
+    seats = config.seats_of(one, standing, noted_founders(path))
+    then = config.with_seats(one, seats)
+    _check_none_serves(settings, config, one, [*seats, *Later(path).seats(standing), *config.seats])
     _check_others(settings, then, one, dict(standing.founders))
     try:
         rest = read_rest(then, one, path)
@@ -90,16 +92,23 @@ def rescue(settings: Settings, node: str, yes: bool) -> None:
     )
 
 
+def _check_none_serves(settings: Settings, config: Config, one: NodeId, seats: list[Seat]) -> None:
+    """The cluster may have gone on without this node. One id may stand at several addresses here."""
+    left = {MemberStatus(seat.node, "", seat.http) for seat in seats if seat.node != one}
+    while others := {NodeId(other.node): other for other in left}:
+        left -= {*others.values()}
+        statuses = all_statuses({node: settings.api(config, other) for node, other in others.items()})
+        for node, status in sorted(statuses.items()):
+            if isinstance(status, NodeStatus) and status.ready and status.cluster == config.shared.cluster:
+                advice = f"start node {one}, or let it in: paxosctl members set"
+                fail(f"node {node} serves clients, so nothing is lost: {advice}")
+
+
 def _check_others(settings: Settings, config: Config, one: NodeId, identities: dict[NodeId, str]) -> None:
-    """A cluster that serves, or could, is not to be rescued. Nodes that have lost their disks do not count."""
+    """A cluster that could serve is not to be rescued. Nodes that have lost their disks do not count."""
     statuses = all_statuses({node: api for node, api in settings.apis(config).items() if node != one})
     seen = [status for status in statuses.values() if isinstance(status, NodeStatus)]
     up = [status.node for status in seen if status.identity == identities.get(NodeId(status.node))]
-    ready = [status.node for status in seen if status.ready]
-    if ready:
-        fail(
-            f"node {ready[0]} serves clients, so nothing is lost: start node {one}, or let it in: paxosctl members set"
-        )
     if starting := [status.node for status in seen if status.is_starting]:
         fail(f"node {starting[0]} reads its log, so nobody knows yet what it has: wait for it, or stop it")
     if len(config.nodes) == 1:

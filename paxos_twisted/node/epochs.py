@@ -425,7 +425,7 @@ class Epochs(Service):
         if standing.founders:
             learner.forget()
         if not learner.has_state:
-            apis = self._apis_at(standing.seats or self._named)
+            apis = self._apis_at([*standing.seats, *self._node.later.seats(standing)] or self._named)
             seen = self._statuses(apis)
             found = _newest(seen, apis, standing, identity, place)
             if found is None and standing.has_taken_part:
@@ -472,7 +472,10 @@ class Epochs(Service):
             self.ended = _completed(parts.driver.tail, rest) if rest else ()
             self._run(self._start_anew(parts, self._leave(self._pause(), epoch), lambda: state))
         else:
-            parts.clients.tell_members(epoch.seats)
+            later, standing = self._node.later, parts.driver.participation.standing
+            if standing.founders and later.note(epoch.number, epoch.rescue, epoch.seats):
+                self._in_thread(later.save)
+            parts.clients.tell_members(later.seats(standing) or epoch.seats)
             self._node.inputs.call(parts.driver.participation.leave, gone(self._node.node, epoch.number, epoch.seats))
 
 

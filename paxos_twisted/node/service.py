@@ -63,7 +63,7 @@ from paxos_twisted.replica.bridge import arrive
 from paxos_twisted.replica.driver import TICK_MS, Driver
 from paxos_twisted.replica.inputs import Inputs
 from paxos_twisted.storage.directory import create, told_by
-from paxos_twisted.storage.notes import note_founders, noted_founders
+from paxos_twisted.storage.notes import Later, note_founders, noted_founders
 from paxos_twisted.storage.recovery import Recovered, bridged
 from paxos_twisted.storage.sqlite_store import SqliteStore
 from paxos_twisted.types import NodeId
@@ -147,10 +147,13 @@ class NodeService(MultiService):
         extras: Extras = NO_EXTRAS,
     ) -> None:
         super().__init__()
-        format_no, standing = told_by(config.node(node).data_dir)
+        folder = config.node(node).data_dir
+        format_no, standing = told_by(folder)
         self.file = config
         """The configuration as it is written; `config` has the members in it."""
-        self.config = config = config.with_members(node, standing, noted_founders(config.node(node).data_dir))
+        self._seats = config.seats_of(node, standing, noted_founders(folder))
+        self.config = config = config.with_seats(node, self._seats)
+        self.later = Later(folder)
         self.node = node
         self.reactor = reactor
         self.audit = audit
@@ -346,7 +349,9 @@ class NodeService(MultiService):
     def _begin(self, parts: Parts, recovered: Recovered) -> None:
         """The first parts of this process are there: listen, dial, and let time pass."""
         if not recovered.standing.seats:
-            note_founders(self.store.path, self.config.seats)  # it blocks, but nobody is served yet
+            note_founders(self.store.path, self._seats)  # it blocks, but nobody is served yet
+        if later := self.later.seats(recovered.standing):
+            parts.clients.tell_members(later)
         self._attend(parts)
         self.turn.after = self._after_turn
         self.inputs.flush()  # applies what the log holds behind the snapshot
@@ -376,7 +381,7 @@ class NodeService(MultiService):
         self.store.hand_over()
         await self._last_write[1]
         if not (self.is_stopping or self.failure):
-            self.config = self.file.with_members(self.node, standing)
+            self.config = self.file.with_seats(self.node, standing.seats)
             self._join(bridged(driver.participation.identity, self.store.durable_seq, standing), learned)
 
     async def start_anew(self, standing: Standing, replace_log: "Callable[[], Deferred[None]]") -> None:
@@ -390,7 +395,7 @@ class NodeService(MultiService):
         except Exception:
             self._recovered.callback(None)
             raise
-        self.config = self.file.with_members(self.node, standing)
+        self.config = self.file.with_seats(self.node, standing.seats)
         self.store = self._new_store()
         self._open_store()
 

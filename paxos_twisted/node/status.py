@@ -8,6 +8,7 @@ import msgspec
 import paxos_twisted
 from paxos_twisted.address import REFUSED
 from paxos_twisted.config.config import Config
+from paxos_twisted.core.command import Seat
 from paxos_twisted.formats import NEWEST
 from paxos_twisted.net.faults import format_rule
 from paxos_twisted.net.peers import PeerLinks
@@ -113,6 +114,7 @@ def _status(state_hash: StateHash, node: "NodeService", parts: Parts) -> dict[st
         "address": str(config.node(node.node).address),
         "http": str(config.node(node.node).http or ""),
         "members": _members(config, driver),
+        "later_members": _as_members(node.later.seats(driver.participation.standing)),
         "since_ms": node.epochs.since_ms(),
         "learner": node.epochs.learner_status(),
         "findings": [*node.findings, *driver.participation.problems(), *links.rejections()],
@@ -131,12 +133,16 @@ def members_page(parts: Parts | None) -> Reply:
 def _members(config: Config, driver: Driver) -> list[MemberStatus]:
     standing = driver.participation.standing
     if standing.seats:  # this node may be none of them any more. Who has missed the seal needs their order
-        return [MemberStatus(*msgspec.structs.astuple(seat)) for seat in standing.seats]
+        return _as_members(standing.seats)
     identities = dict(standing.founders)
     return [
         MemberStatus(node.id, str(node.address), str(node.http or ""), identities.get(node.id, ""))
         for node in config.nodes
     ]
+
+
+def _as_members(seats: tuple[Seat, ...]) -> list[MemberStatus]:
+    return [MemberStatus(*msgspec.structs.astuple(seat)) for seat in seats]
 
 
 def refresh(node: "NodeService") -> None:

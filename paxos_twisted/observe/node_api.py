@@ -195,6 +195,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
     rescue: str = ""
     """Date and a random word of the last rescue; empty: there was none."""
     members: list[MemberStatus] = []
+    later_members: list[MemberStatus] = []
+    """If it has left, and the members have changed again since: the newest ones of which it has heard."""
     since_ms: dict[str, int] = {}
     """When this node has first seen each of them as a member, since 1970, by their ids."""
     learner: LearnerStatus | None = None

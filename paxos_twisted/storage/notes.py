@@ -11,8 +11,10 @@ import msgspec
 
 from paxos_twisted.address import parse_address
 from paxos_twisted.core.command import Seat
+from paxos_twisted.core.standing import Standing
 
 SINCE: Final = "since.json"
+LATER: Final = "later.json"
 FOUNDERS: Final = "founders.json"
 
 
@@ -37,6 +39,34 @@ class Since:
         _save(self._file, self.dates_ms)
 
 
+class Later:
+    """The newest members of which a node has heard since it has left. Reads the file when it is made."""
+
+    def __init__(self, folder: Path) -> None:
+        self._file = folder / LATER
+        self._heard = Standing()  # replaced as a whole, so any thread may read it
+        with suppress(OSError, ValueError):
+            heard = msgspec.json.decode(self._file.read_bytes(), type=Standing)
+            _check(heard.seats)
+            self._heard = heard
+
+    def seats(self, own: Standing) -> tuple[Seat, ...]:
+        """Empty, unless they come after those that the log names."""
+        heard = self._heard
+        return heard.seats if heard.rescue == own.rescue and heard.epoch > own.epoch else ()
+
+    def note(self, epoch: int, rescue: str, seats: tuple[Seat, ...]) -> bool:
+        """Others say that these are the members. Whether that is news, which should be saved."""
+        is_news = rescue != self._heard.rescue or epoch > self._heard.epoch
+        if is_news:
+            self._heard = Standing(epoch=epoch, rescue=rescue, seats=seats)
+        return is_news
+
+    def save(self) -> None:
+        """Write the file. It blocks."""
+        _save(self._file, self._heard)
+
+
 def note_founders(folder: Path, seats: tuple[Seat, ...]) -> None:
     """Note where the members are, as long as no seal has named them: the next configuration may leave one out."""
     if seats != noted_founders(folder):
@@ -47,11 +77,16 @@ def noted_founders(folder: Path) -> tuple[Seat, ...]:
     """What `note_founders` has written; nothing if it cannot be read."""
     with suppress(OSError, ValueError):
         seats = msgspec.json.decode((folder / FOUNDERS).read_bytes(), type=tuple[Seat, ...])
-        for seat in seats:
-            parse_address(seat.address)
-            parse_address(seat.http or seat.address)
+        _check(seats)
         return seats
     return ()
+
+
+def _check(seats: Iterable[Seat]) -> None:
+    """Raises ValueError if an address has rotted."""
+    for seat in seats:
+        parse_address(seat.address)
+        parse_address(seat.http or seat.address)
 
 
 def _save(file: Path, value: object) -> None:

@@ -702,7 +702,8 @@ def test_epaxos_is_told_its_own_settings_and_refuses_those_of_leaders() -> None:
         pytest.param({1: 1}, False, {1: 1}, id="nobody knows where they are, so the store refuses"),
         pytest.param({1: 1, 2: 2, 3: 9}, True, {1: 1, 2: 2, 3: 3}, id="another node moves"),
         pytest.param({1: 9, 2: 2, 3: 3}, True, {1: 9, 2: 2, 3: 3}, id="this node moves"),
-        pytest.param({1: 1, 2: 8, 3: 9}, True, {1: 1, 2: 8, 3: 9}, id="most nodes move"),
+        pytest.param({1: 1, 2: 8, 3: 9}, True, {1: 1, 2: 2, 3: 3}, id="most nodes are to move, but not this one"),
+        pytest.param({1: 8, 2: 2, 3: 9}, True, {1: 8, 2: 2, 3: 9}, id="most nodes move, with this one"),
     ],
 )
 def test_a_founder_keeps_its_peers_whatever_the_file_lists(
@@ -714,4 +715,4 @@ def test_a_founder_keeps_its_peers_whatever_the_file_lists(
 
     noted = config({1: 1, 2: 2, 3: 3}).seats if has_notes else ()
     standing = Standing(founders=tuple((NodeId(node), "disk") for node in (1, 2, 3)), is_member=True)
-    assert config(file).with_members(1, standing, noted).shared == config(used).shared
+    assert config(file).with_seats(1, config(file).seats_of(1, standing, noted)).shared == config(used).shared

@@ -240,6 +240,26 @@ def test_a_node_moves_to_another_address(tmp_path: Path) -> None:
                 process.kill()
 
 
+@pytest.mark.parametrize("size", [2, 3])
+def test_all_founders_but_one_move_at_once(tmp_path: Path, size: int) -> None:
+    engine = "primary-backup" if size == 2 else "multipaxos"
+    with LocalCluster.create(tmp_path, nodes=size, engine=engine) as cluster:
+        path, file = cluster.config_path, yaml.safe_load(cluster.config_path.read_text())
+        cluster.start()
+        cluster.wait_ready()
+        succeed("bankclient", "--config", path, "deposit", 17, 100)
+        for node, port in zip(file["nodes"][1:], free_ports(size - 1), strict=True):  # first one alone
+            node["address"] = f"127.0.0.1:{port}"
+            path.write_text(yaml.safe_dump(file))
+            cluster.kill_all()
+            cluster.start()
+            cluster.until(lambda: all(getattr(one, "identity", "") for one in cluster.statuses().values()), 60, "late")
+        cluster.wait_ready(*cluster.members[1:])
+        upkeep.join(cluster)
+        cluster.wait_ready()
+        assert succeed("bankclient", "--config", path, "balance", 17) == "account 17: balance 100\n"
+
+
 def test_new_nodes_with_an_old_file_begin_no_cluster_while_a_later_member_runs(tmp_path: Path) -> None:
     with LocalCluster.create(tmp_path, 2) as cluster:
         old = [NodeId(node) for node in (1, 2, 3)]
@@ -303,3 +323,34 @@ def test_a_member_that_knows_none_of_the_present_ones_finds_them_in_its_file(tmp
         cluster.start(ONE)
         cluster.wait_ready(ONE)
         assert succeed("bankclient", "--config", path, "balance", 17) == "account 17: balance 100\n"
+
+
+def test_a_node_that_has_left_remembers_later_members_and_is_not_rescued_beside_them(tmp_path: Path) -> None:
+    """The old file names only node 1, and in the end node 1 has never been in an epoch with a present member."""
+    with LocalCluster.create(tmp_path, nodes=3, engine="primary-backup") as cluster:
+        path, old, two = cluster.config_path, tmp_path / "old.yml", NodeId(2)
+        file = yaml.safe_load(path.read_text())
+        old.write_text(yaml.safe_dump(file | {"nodes": file["nodes"][:1]}))
+
+        def later() -> list[int]:
+            return [one.node for one in getattr(cluster.statuses()[ONE], "later_members", [])]
+
+        cluster.start()
+        cluster.wait_ready()
+        succeed("bankclient", "--config", path, "deposit", 17, 100)
+        upkeep.leave(cluster, [THREE])
+        upkeep.remove(cluster, [ONE, THREE])
+        upkeep.empty(cluster, THREE)
+        cluster.start(THREE)
+        upkeep.wait_answering(cluster, THREE)
+        for words in ("add", 3), ("remove", 2):
+            upkeep.paxosctl(path, "members", *words, "--wait=100s")
+        cluster.until(lambda: later() == [3], 60, "node 1 does not hear of the members")
+        cluster.stop(ONE, two)
+        with pytest.raises(ClusterError, match="node 3 serves clients"):
+            upkeep.paxosctl(old, "rescue", 1, "--yes")
+        cluster.start(ONE)
+        cluster.until(lambda: later() == [3], 60, "node 1 has forgotten the members")
+        assert succeed("bankclient", "--config", old, "balance", 17) == "account 17: balance 100\n"
+        assert "epoch 4: 1 member" in upkeep.paxosctl(old, "members")
+        upkeep.paxosctl(old, "backup", tmp_path / "by the old file")
