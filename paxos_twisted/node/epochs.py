@@ -224,7 +224,7 @@ class Epochs(Service):
             return {}
         members = self._node.parts.driver.participation.standing.founders
         if self._since.note(identity for _, identity in members):
-            self._in_thread(self._since.save)
+            self.in_thread(self._since.save)
         return {str(node): self._since.dates_ms[identity] for node, identity in members}
 
     def on_sealed(self, seal: Seal) -> None:
@@ -322,12 +322,12 @@ class Epochs(Service):
         node, identity = self._node, parts.driver.participation.identity
 
         async def replace_log() -> None:
-            first = await self._in_thread(state)
+            first = await self.in_thread(state)
             enter = partial(enter_epoch, node.store.path, node.config.shared.cluster, node.node, identity)
             is_told = False
             while True:
                 try:
-                    await self._in_thread(partial(enter, standing, first, node.store.durable_seq))
+                    await self.in_thread(partial(enter, standing, first, node.store.durable_seq))
                     break
                 except (OSError, sqlite3.Error) as error:
                     if not is_full(error) or node.is_stopping:
@@ -340,7 +340,8 @@ class Epochs(Service):
 
         await node.start_anew(standing, lambda: Deferred.fromCoroutine(replace_log()))
 
-    def _in_thread(self, function: Callable[[], Any]) -> "Deferred[Any]":
+    def in_thread(self, function: Callable[[], Any]) -> "Deferred[Any]":
+        """Call what may block. Fires with its result."""
         reactor: Any = self._node.reactor
         return deferToThreadPool(reactor, reactor.getThreadPool(), function)
 
@@ -376,7 +377,7 @@ class Epochs(Service):
             participation, tail = parts.driver.participation, parts.driver.tail
             asked = participation.standing, participation.identity, (tail.log, tail.last)
             waits = not (is_told or self._has_more_pieces)
-            found = self._in_thread(lambda: self._search(*asked, waits=waits)).addCallback(self._found, parts)
+            found = self.in_thread(lambda: self._search(*asked, waits=waits)).addCallback(self._found, parts)
             found.addCallback(self._write_pieces, parts)
             found.addErrback(lambda failure: log.failure("cannot see whether the members have changed", failure))
             found.addCallback(self._look_again, self._node.reactor.seconds())
@@ -400,7 +401,7 @@ class Epochs(Service):
             self._is_saving = False
             self._look_anew(0)
 
-        return self._in_thread(self.learner.next_pieces).addCallback(write)
+        return self.in_thread(self.learner.next_pieces).addCallback(write)
 
     def _look_again(self, _: object, begun_s: float) -> None:
         now_s = self._node.reactor.seconds()
@@ -474,7 +475,7 @@ class Epochs(Service):
         else:
             later, standing = self._node.later, parts.driver.participation.standing
             if standing.founders and later.note(epoch.number, epoch.rescue, epoch.seats):
-                self._in_thread(later.save)
+                self.in_thread(later.save)
             parts.clients.tell_members(later.seats(standing) or epoch.seats)
             self._node.inputs.call(parts.driver.participation.leave, gone(self._node.node, epoch.number, epoch.seats))
 

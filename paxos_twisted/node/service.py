@@ -15,6 +15,7 @@ import os
 import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
+from functools import partial
 from typing import Any, Final, cast
 
 from twisted.application.service import MultiService
@@ -349,7 +350,7 @@ class NodeService(MultiService):
     def _begin(self, parts: Parts, recovered: Recovered) -> None:
         """The first parts of this process are there: listen, dial, and let time pass."""
         if not recovered.standing.seats:
-            note_founders(self.store.path, self._seats)  # it blocks, but nobody is served yet
+            self.epochs.in_thread(partial(note_founders, self.store.path, self._seats))
         if later := self.later.seats(recovered.standing):
             parts.clients.tell_members(later)
         self._attend(parts)

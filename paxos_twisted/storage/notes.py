@@ -1,6 +1,9 @@
-"""What a node notes about the members, in small files beside its log. No rule of safety depends on these files, and no
-node ends because one cannot be read or written."""
+"""What a node notes about the members, in small files beside its log. No rule of safety depends on these files.
 
+A file that cannot be read counts as empty. The node then needs a configuration that lists its peers.
+"""
+
+import os
 import time
 from collections.abc import Iterable
 from contextlib import suppress
@@ -68,7 +71,7 @@ class Later:
 
 
 def note_founders(folder: Path, seats: tuple[Seat, ...]) -> None:
-    """Note where the members are, as long as no seal has named them: the next configuration may leave one out."""
+    """Note where the members are until a seal names them: the next configuration may leave one out. It blocks."""
     if seats != noted_founders(folder):
         _save(folder / FOUNDERS, seats)
 
@@ -92,5 +95,8 @@ def _check(seats: Iterable[Seat]) -> None:
 def _save(file: Path, value: object) -> None:
     unfinished = file.with_suffix(".new")
     with suppress(OSError):
-        unfinished.write_bytes(msgspec.json.encode(value))
+        with unfinished.open("wb") as out:
+            out.write(msgspec.json.encode(value))
+            out.flush()
+            os.fsync(out.fileno())  # else a loss of power may leave an empty file in place of the old one
         unfinished.replace(file)
