@@ -8,15 +8,14 @@ Everything is rendered on the reactor's thread from the objects given to `make_s
 
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple, Protocol, cast
 
 import msgspec
 from prometheus_client import CollectorRegistry
-from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4, generate_latest
-from prometheus_client.openmetrics import exposition as openmetrics
+from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IAddress, IReactorTime
 from twisted.logger import Logger
@@ -30,12 +29,12 @@ from paxos_twisted.foreign import on_page, visible, visible_json
 from paxos_twisted.identity import Stranger, Who
 from paxos_twisted.limits import HTTP_ANSWER_S, HTTP_BODY_BYTES_MAX, HTTP_CONNECTIONS_MAX, HTTP_REQUEST_S
 from paxos_twisted.net.reactor import Clock, DelayedCall
+from paxos_twisted.observe.families import exposition
 from paxos_twisted.observe.stream import Stream
 from paxos_twisted.wire.frames import frame
 from paxos_twisted.wire.handshake import Rejected
 
 TEXT: Final = "text/plain; charset=utf-8"
-OPEN_METRICS: Final = "application/openmetrics-text; version=1.0.0; charset=utf-8"
 
 LOOK: Final = "look"
 """In place of an order: to see a page."""
@@ -306,6 +305,12 @@ PAGE_SHARE: Final = 0.1
 PAGE_BURST_S: Final = 0.1
 """Time that may go into it at once, when nobody has asked for long."""
 
+PAGE_TURN_S: Final = 0.001
+"""A long page is written for this time, and then the node serves its clients and peers …"""
+
+PAGE_PAUSE_S: Final = 0.002
+"""… for this time. A single turn would not do: a command takes several, and the thread of the disk needs Python too."""
+
 
 class Kept:
     """A page that is made anew for whoever asks now and then, so that it tells what has just happened. If many ask for
@@ -331,6 +336,49 @@ class Kept:
         reply = made.result if isinstance(made, Deferred) and made.called else made
         self._reply = reply if isinstance(reply, Reply) else None
         return made
+
+
+class KeptInParts(Kept):
+    """A page that takes too long for one turn. Those who ask while it is being made get the same one.
+
+    Args:
+        kind: its content type.
+        parts: makes its body, a short part at a time.
+    """
+
+    def __init__(self, clock: Clock, kind: str, parts: Callable[[], Iterator[bytes]]) -> None:
+        super().__init__(clock, self._ask)
+        self._kind = kind
+        self._parts = parts
+        self._waiting: list[Deferred[Reply]] = []
+
+    def _ask(self) -> "Deferred[Reply]":
+        done: Deferred[Reply] = Deferred()
+        self._waiting.append(done)
+        if len(self._waiting) == 1:
+            self._write(self._parts(), [])
+        return done
+
+    def _write(self, parts: Iterator[bytes], body: list[bytes]) -> None:
+        until = self._clock.seconds() + PAGE_TURN_S
+        outcome: Reply | Failure
+        try:
+            for part in parts:
+                body.append(part)
+                if self._clock.seconds() >= until:
+                    self._clock.callLater(PAGE_PAUSE_S, self._go_on, parts, body)
+                    return
+            outcome = self._reply = Reply(200, self._kind, b"".join(body))
+        except Exception:
+            outcome = Failure()
+        waiting, self._waiting = self._waiting, []
+        for done in waiting:
+            done.callback(outcome)
+
+    def _go_on(self, parts: Iterator[bytes], body: list[bytes]) -> None:
+        start = self._clock.seconds()
+        self._write(parts, body)
+        self._spare_s -= self._clock.seconds() - start
 
 
 class _Site(Site):
@@ -409,18 +457,11 @@ def make_root(
         result = status()
         return result.addCallback(as_json) if isinstance(result, Deferred) else as_json(result)
 
-    plain, open_metrics, status_page, events_page = (
-        Kept(clock, make)
-        for make in (
-            lambda: Reply(200, CONTENT_TYPE_PLAIN_0_0_4, generate_latest(registry)),
-            lambda: Reply(200, OPEN_METRICS, openmetrics.generate_latest(registry)),
-            show_status,
-            lambda: as_json(events()),
-        )
-    )
+    metrics_page = KeptInParts(clock, CONTENT_TYPE_PLAIN_0_0_4, partial(exposition, registry))
+    status_page, events_page = Kept(clock, show_status), Kept(clock, lambda: as_json(events()))
     root, orders = _Folder(), _Folder()
     _put(root, b"", Page("GET", lambda request: Reply(200, "text/html; charset=utf-8", _index(title, admin))))
-    _put(root, b"metrics", Page("GET", lambda request: (open_metrics if _wants_open_metrics(request) else plain)()))
+    _put(root, b"metrics", Page("GET", lambda request: metrics_page()))
     _put(root, b"livez", Page("GET", lambda request: sentence(200, "alive")))
     _put(root, b"readyz", Page("GET", lambda request: _readiness(ready())))
     _put(root, b"status", Page("GET", lambda request: status_page()))
@@ -513,11 +554,6 @@ class _Order:
 
 def _readiness(why_not: str | None) -> Reply:
     return sentence(200, "ready") if why_not is None else sentence(503, f"not ready: {why_not}")
-
-
-def _wants_open_metrics(request: Request) -> bool:
-    accepted = (request.getHeader(b"accept") or b"").split(b",")
-    return any(kind.split(b";")[0].strip() == b"application/openmetrics-text" for kind in accepted)
 
 
 def _clock() -> dict[str, int]:

@@ -6,12 +6,10 @@ from typing import Any, NamedTuple
 
 import msgspec
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 from prometheus_client import CollectorRegistry
 from twisted.internet import reactor as global_reactor
 from twisted.internet.address import IPv4Address
-from twisted.internet.defer import Deferred, fail
+from twisted.internet.defer import Deferred, fail, maybeDeferred
 from twisted.internet.error import ConnectionDone
 from twisted.internet.protocol import Factory
 from twisted.internet.task import Clock
@@ -21,7 +19,7 @@ from twisted.python.failure import Failure
 
 from paxos_twisted.limits import HTTP_ANSWER_S, HTTP_BODY_BYTES_MAX, HTTP_CONNECTIONS_MAX, HTTP_REQUEST_S
 from paxos_twisted.observe.families import Labels
-from paxos_twisted.observe.http import Kept, Refusal, Reply, make_site
+from paxos_twisted.observe.http import PAGE_PAUSE_S, PAGE_TURN_S, Kept, KeptInParts, Refusal, Reply, make_site
 from paxos_twisted.observe.metrics import Metrics
 from paxos_twisted.wire.frames import FrameReader, frame
 from paxos_twisted.wire.handshake import PROTOCOL_VERSION, ClientHello, Rejected
@@ -144,35 +142,9 @@ def failures() -> Iterator[list[str]]:
 
 
 def test_metrics_are_shown_in_the_text_format(node: Node) -> None:
-    got = node.ask("GET", "/metrics")
+    got = node.ask("GET", "/metrics", Accept="application/openmetrics-text;version=1.0.0,text/plain;q=0.5")
     assert (got.code, got.headers["content-type"]) == (200, "text/plain; version=0.0.4; charset=utf-8")
     assert 'paxos_leader_changes_total{cause="suspect"} 0.0\n' in got.body
-
-
-@pytest.mark.parametrize(
-    ("accept", "kind"),
-    [
-        pytest.param("*/*", "text/plain; version=0.0.4; charset=utf-8", id="curl"),
-        pytest.param("text/html,*/*;q=0.8", "text/plain; version=0.0.4; charset=utf-8", id="a browser"),
-        pytest.param(
-            "application/openmetrics-text;version=1.0.0,text/plain;version=0.0.4;q=0.5",
-            "application/openmetrics-text; version=1.0.0; charset=utf-8",
-            id="a Prometheus that prefers OpenMetrics",
-        ),
-        pytest.param(
-            "text/plain;version=0.0.4;q=0.5,*/*;q=0.1", "text/plain; version=0.0.4; charset=utf-8", id="Prometheus 2.42"
-        ),
-    ],
-)
-def test_metrics_come_in_the_format_that_is_asked_for(node: Node, accept: str, kind: str) -> None:
-    got = node.ask("GET", "/metrics", Accept=accept)
-    assert (got.code, got.headers["content-type"]) == (200, kind)
-    assert got.body.endswith("# EOF\n") == kind.startswith("application")
-
-
-@given(st.text(st.characters(min_codepoint=32, max_codepoint=126), max_size=60))
-def test_any_accept_header_gets_metrics(accept: str) -> None:
-    assert Node().ask("GET", "/metrics", Accept=accept).code == 200
 
 
 def test_node_is_alive_as_long_as_it_answers(node: Node) -> None:
@@ -499,6 +471,53 @@ def test_a_page_that_takes_no_time_is_always_new() -> None:
     numbers = iter(range(3))
     page = Kept(Clock(), lambda: Reply(next(numbers), "", b""))
     assert [page(), page(), page()] == [Reply(number, "", b"") for number in range(3)]
+
+
+class SlowPage:
+    """Each of its parts takes a turn."""
+
+    def __init__(self, *parts: bytes | Exception) -> None:
+        self.clock = Clock()
+        self.begun = 0
+        self.told: list[Any] = []
+        self._parts = parts
+        self._page = KeptInParts(self.clock, "text/plain", self._write)
+
+    def ask(self) -> None:
+        maybeDeferred(self._page).addCallbacks(lambda page: page.body, lambda why: why.value).addBoth(self.told.append)
+
+    def _write(self) -> Iterator[bytes]:
+        self.begun += 1
+        for part in self._parts:
+            if isinstance(part, Exception):
+                raise part
+            self.clock.rightNow += PAGE_TURN_S
+            yield part
+
+
+def test_a_long_page_lets_the_node_work_and_is_made_once_for_those_who_ask_meanwhile() -> None:
+    page = SlowPage(b"a", b"b", b"c")
+    page.ask()
+    page.ask()
+    assert (page.told, page.clock.seconds()) == ([], PAGE_TURN_S)
+    page.clock.pump([PAGE_PAUSE_S] * 3)
+    assert (page.told, page.begun) == ([b"abc", b"abc"], 1)
+
+
+def test_a_long_page_that_fails_is_begun_anew() -> None:
+    page = SlowPage(b"a", error := ValueError())
+    for _ in range(2):
+        page.ask()
+        page.clock.advance(PAGE_PAUSE_S)
+    assert (page.told, page.begun) == ([error, error], 2)
+
+
+def test_all_turns_of_a_long_page_count_towards_its_share() -> None:
+    page = SlowPage(*[b"a"] * round(0.5 / PAGE_TURN_S))
+    while page.clock.seconds() < 100:
+        page.ask()
+        page.clock.advance(PAGE_PAUSE_S)
+    assert page.begun == pytest.approx(100 / 5, abs=1)
 
 
 def test_nothing_was_asked_of_the_global_reactor() -> None:
