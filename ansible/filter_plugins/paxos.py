@@ -4,6 +4,7 @@ Each check returns a list of sentences, one for each thing that is wrong, that s
 """
 
 import difflib
+import hashlib
 import ipaddress
 import re
 from collections.abc import Iterable, Mapping
@@ -106,6 +107,38 @@ def cluster_nodes(names: list[str], hosts: Mapping[str, Mapping[str, Any]]) -> l
         for name in names
     ]
     return sorted(rows, key=lambda row: row["id"])
+
+
+def copies(names: Iterable[str], source: str, folder: str, **keys: str) -> list[dict[str, str]]:
+    """Rows for roles/cluster/tasks/files.yml: these files of a folder of the controller, in a folder of the machine."""
+    return [{"src": f"{source}/{name}", "path": f"{folder}/{name}", **keys} for name in names]
+
+
+def with_folders(files: list[Mapping[str, str]]) -> list[Mapping[str, str]]:
+    """Such rows, behind rows for the folders that they are in."""
+    return [*({"path": folder} for folder in sorted({str(Path(file["path"]).parent) for file in files})), *files]
+
+
+def wrong_files(
+    wanted: Iterable[Mapping[str, str]], found: Mapping[str, Mapping[str, str]], folders: bool = False
+) -> list[dict[str, str]]:
+    """The files, or the folders, that a machine lacks or has otherwise. They are returned with owner, group and mode.
+
+    `wanted`: see roles/cluster/tasks/files.yml. `found`: the `files` of paxos_facts.
+    """
+    wrong = []
+    for given in wanted:
+        if folders != ("src" not in given and "content" not in given):
+            continue
+        file = {"owner": "root", "group": "root", "mode": "0755" if folders else "0644", **given}
+        if folders:
+            digest = "folder"
+        else:
+            data = Path(file["src"]).read_bytes() if "src" in file else file["content"].encode()
+            digest = hashlib.sha256(data).hexdigest()
+        if found.get(file["path"]) != {"digest": digest, **{key: file[key] for key in ("owner", "group", "mode")}}:
+            wrong.append(file)
+    return wrong
 
 
 def change_problems(wanted: str, found: Mapping[str, str], stop_all: bool, anew: Iterable[int] = ()) -> list[str]:
@@ -377,6 +410,9 @@ class FilterModule:
             "inventory_problems": inventory_problems,
             "machine_problems": machine_problems,
             "cluster_nodes": cluster_nodes,
+            "copies": copies,
+            "with_folders": with_folders,
+            "wrong_files": wrong_files,
             "change_problems": change_problems,
             "start_problems": start_problems,
             "changes_members": changes_members,

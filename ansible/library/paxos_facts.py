@@ -3,10 +3,13 @@
 One round trip per machine. Written for old Pythons too, so that they can be told to be too old.
 """
 
+import grp
 import hashlib
 import os
 import platform
+import pwd
 import re
+import stat
 import subprocess
 import sys
 import time
@@ -43,6 +46,11 @@ options:
     type: list
     elements: int
     default: []
+  files:
+    description: Files and folders. Owner, group, mode and a digest are told of those that are there.
+    type: list
+    elements: str
+    default: []
 """
 
 RETURN = r"""
@@ -68,6 +76,7 @@ def main():
             "config": {"type": "str", "default": ""},
             "authority": {"type": "str", "default": ""},
             "ports": {"type": "list", "elements": "int", "default": []},
+            "files": {"type": "list", "elements": "str", "default": []},
         },
         supports_check_mode=True,
     )
@@ -88,6 +97,7 @@ def main():
         "data": data_directory(wanted["data_dir"]),
         "listeners": listeners(set(wanted["ports"])),
         "linked": linked("/usr/local/bin"),
+        "files": {path: file_state(path) for path in wanted["files"]},
     }
     for one in facts["listeners"]:
         one["is_ours"] = one["pid"] is not None and one["pid"] == unit["pid"]
@@ -106,6 +116,23 @@ def read(path):
 def digest(path):
     text = read(path).strip()
     return hashlib.sha256(text.encode()).hexdigest() if text else ""
+
+
+def file_state(path):
+    """None if it is not there, or is neither a plain file nor a folder, or if its owner has no name."""
+    try:
+        about = os.lstat(path)
+        if stat.S_ISDIR(about.st_mode):
+            content = "folder"
+        elif stat.S_ISREG(about.st_mode):
+            with open(path, "rb") as file:
+                content = hashlib.sha256(file.read()).hexdigest()
+        else:
+            return None
+        owner, group = pwd.getpwuid(about.st_uid).pw_name, grp.getgrgid(about.st_gid).gr_name
+    except (OSError, KeyError):
+        return None
+    return {"digest": content, "owner": owner, "group": group, "mode": format(stat.S_IMODE(about.st_mode), "04o")}
 
 
 def os_release():

@@ -1,8 +1,17 @@
 ---
-- name: Configure
-  ansible.builtin.import_tasks: configure.yml
+- name: Write the configuration, and a certificate for whoever deploys
+  ansible.builtin.import_role:
+    name: cluster
+    tasks_from: files
+  vars:
+    cluster_files: "{{ bankclient_folders + bankclient_certificate + bankclient_settings }}"
+  when: not ansible_check_mode or cluster_complete.stat.exists
   tags: [configure]
 
-- name: Verify
-  ansible.builtin.import_tasks: verify.yml
+- name: Ask something harmless
+  ansible.builtin.command:
+    argv: "{{ [cluster_home ~ '/bin/' ~ cluster_client, '--config', cluster_client_config, '--timeout', '10s'] + bankclient_questions[cluster_application] }}"
+  register: bankclient_answer
+  changed_when: false
+  when: not ansible_check_mode
   tags: [verify]

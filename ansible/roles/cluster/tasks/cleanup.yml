@@ -4,12 +4,13 @@
     paths: "{{ cluster_install_dir }}"
     file_type: directory
   register: cluster_releases
+  when: not ansible_check_mode or cluster_complete.stat.exists
 
 - name: Remove all but this one and the two before it
   ansible.builtin.file:
     path: "{{ item.path }}"
     state: absent
   loop: >-
-    {{ (cluster_releases.files | rejectattr('path', 'equalto', cluster_home) | sort(attribute='mtime'))[:-2] }}
+    {{ (cluster_releases.files | default([]) | rejectattr('path', 'equalto', cluster_home) | sort(attribute='mtime'))[:-2] }}
   loop_control:
     label: "{{ item.path }}"

@@ -12,23 +12,18 @@
     state: absent
   when: not cluster_complete.stat.exists
 
-- name: Make its folder
+- name: Make its folder, with one for its wheels
   ansible.builtin.file:
-    path: "{{ cluster_home }}"
+    path: "{{ cluster_home }}/wheels"
     state: directory
     owner: root
     group: root
     mode: "0755"
+  when: not cluster_complete.stat.exists
 
 - name: Install the release
   when: not cluster_complete.stat.exists and not ansible_check_mode
   block:
-    - name: Make a folder for its wheels
-      ansible.builtin.file:
-        path: "{{ cluster_home }}/wheels"
-        state: directory
-        mode: "0755"
-
     - name: Copy the wheels
       ansible.builtin.unarchive:
         src: "{{ cluster_release.archive }}"

@@ -11,3 +11,5 @@ cluster_client_certs: /etc/paxos-twisted/certs
 cluster_home: "{{ cluster_install_dir }}/{{ cluster_release.release }}"
 # Each application has a program for its clients: bankclient, kvclient, chatclient, auctionclient.
 cluster_client: "{{ cluster_application }}client"
+# The files of cluster_certs that tell whom to trust.
+cluster_trust: "{{ ['ca.crt'] + (['ca.revoked'] if (cluster_certs ~ '/ca.revoked') is exists else []) }}"

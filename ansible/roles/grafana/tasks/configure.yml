@@ -1,52 +1,23 @@
 ---
-- name: Make its folders
-  ansible.builtin.file:
-    path: "{{ grafana_folder }}/{{ item }}"
-    state: directory
-    owner: root
-    group: root
-    mode: "0755"
-  loop: [provisioning, provisioning/datasources, provisioning/dashboards, paxos]
+- name: List our dashboards
+  ansible.builtin.find:
+    paths: "{{ grafana_dashboards }}"
+    patterns: "*.json"
+    recurse: true
+  register: grafana_ours
+  become: false
+  delegate_to: localhost
 
 - name: Configure
   when: not ansible_check_mode or grafana_server.stat.exists
   block:
-    - name: Provision the data source
-      ansible.builtin.template:
-        src: datasource.yml.j2
-        dest: "{{ grafana_folder }}/provisioning/datasources/paxos.yml"
-        owner: root
-        group: root
-        mode: "0644"
-      notify: Restart Grafana
-
-    - name: Provision the dashboards
-      ansible.builtin.template:
-        src: dashboards.yml.j2
-        dest: "{{ grafana_folder }}/provisioning/dashboards/paxos.yml"
-        owner: root
-        group: root
-        mode: "0644"
-      notify: Restart Grafana
-
     # Grafana reads changed dashboards by itself.
-    - name: Copy the dashboards
-      ansible.builtin.copy:
-        src: "{{ grafana_dashboards }}/"
-        dest: "{{ grafana_folder }}/paxos/"
-        owner: root
-        group: root
-        mode: "0644"
-        directory_mode: "0755"
-
-    - name: List our dashboards
-      ansible.builtin.find:
-        paths: "{{ grafana_dashboards }}"
-        patterns: "*.json"
-        recurse: true
-      register: grafana_ours
-      become: false
-      delegate_to: localhost
+    - name: Write the data source and the dashboards
+      ansible.builtin.import_role:
+        name: cluster
+        tasks_from: files
+      vars:
+        cluster_files: "{{ (grafana_settings + grafana_names | copies(grafana_dashboards, grafana_folder ~ '/paxos')) | with_folders }}"
 
     - name: Look for other dashboards
       ansible.builtin.find:
@@ -60,5 +31,4 @@
         path: "{{ grafana_folder }}/paxos/{{ item }}"
         state: absent
       loop: >-
-        {{ grafana_found.files | map(attribute='path') | map('relpath', grafana_folder ~ '/paxos')
-           | difference(grafana_ours.files | map(attribute='path') | map('relpath', grafana_dashboards)) }}
+        {{ grafana_found.files | map(attribute='path') | map('relpath', grafana_folder ~ '/paxos') | difference(grafana_names) }}

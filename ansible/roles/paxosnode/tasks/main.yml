@@ -1,13 +1,27 @@
 ---
 # What may be done to all nodes at once: nothing here restarts a node. See start.yml and restart.yml.
-- name: Install
-  ansible.builtin.import_tasks: install.yml
+- name: Make the node's user
+  ansible.builtin.user:
+    name: "{{ paxosnode_user }}"
+    system: true
+    shell: /usr/sbin/nologin
+    home: /var/lib/paxosnode
+    create_home: false
   tags: [install]
 
 - name: Preflight
   ansible.builtin.import_tasks: preflight.yml
   tags: [preflight]
 
-- name: Configure
-  ansible.builtin.import_tasks: configure.yml
+- name: Write its certificate, its configuration and its unit
+  ansible.builtin.import_role:
+    name: cluster
+    tasks_from: files
+  vars:
+    cluster_files: "{{ paxosnode_folders + paxosnode_certificate + paxosnode_settings }}"
+  when: not ansible_check_mode or cluster_machine.facts.unit.exists
+  tags: [configure]
+
+- name: Reload systemd if its unit has changed
+  ansible.builtin.meta: flush_handlers
   tags: [configure]

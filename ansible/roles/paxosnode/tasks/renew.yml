@@ -10,7 +10,11 @@
   failed_when: false # the old certificate may not count any more
 
 - name: Write the new one
-  ansible.builtin.import_tasks: certificate.yml
+  ansible.builtin.import_role:
+    name: cluster
+    tasks_from: files
+  vars:
+    cluster_files: "{{ paxosnode_certificate }}"
 
 - name: Wait until the node uses it
   ansible.builtin.uri:

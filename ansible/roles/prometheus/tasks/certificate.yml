@@ -23,12 +23,10 @@
       delegate_to: localhost
 
     - name: Write it
-      ansible.builtin.copy:
-        src: "{{ cluster_certs }}/{{ item }}"
-        dest: /etc/prometheus/certs/
-        owner: root
-        group: prometheus
-        mode: "0440"
-        directory_mode: "0750"
-      diff: false
-      loop: [ca.crt, prometheus.crt, prometheus.key]
+      ansible.builtin.import_role:
+        name: cluster
+        tasks_from: files
+      vars:
+        cluster_files: >-
+          {{ [{'path': '/etc/prometheus/certs', 'group': 'prometheus', 'mode': '0750'}]
+             + ['ca.crt', 'prometheus.crt', 'prometheus.key'] | copies(cluster_certs, '/etc/prometheus/certs', group='prometheus', mode='0440') }}
