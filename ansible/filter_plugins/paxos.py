@@ -131,11 +131,7 @@ def wrong_files(
         if folders != ("src" not in given and "content" not in given):
             continue
         file = {"owner": "root", "group": "root", "mode": "0755" if folders else "0644", **given}
-        if folders:
-            digest = "folder"
-        else:
-            data = Path(file["src"]).read_bytes() if "src" in file else file["content"].encode()
-            digest = hashlib.sha256(data).hexdigest()
+        digest = "folder" if folders else _digest(file)
         if found.get(file["path"]) != {"digest": digest, **{key: file[key] for key in ("owner", "group", "mode")}}:
             wrong.append(file)
     return wrong
@@ -384,6 +380,14 @@ def _is_ip(text: str) -> bool:
     except ValueError:
         return False
     return "%" not in text
+
+
+def _digest(file: Mapping[str, str]) -> str:
+    """Empty for a source that the module copy has to look for, or to complain about."""
+    if "content" in file:
+        return hashlib.sha256(file["content"].encode()).hexdigest()
+    source = Path(file["src"])
+    return hashlib.sha256(source.read_bytes()).hexdigest() if source.is_absolute() and source.is_file() else ""
 
 
 def _have(hosts: list[str]) -> str:

@@ -3,11 +3,14 @@
 import grp
 import os
 import pwd
+import sys
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+import yaml
 from test_inventory_checks import ANSIBLE, load, paxos
+from test_playbooks import program, run
 
 pytest.importorskip("ansible", reason="Ansible is not here; type: pip install --group lab")
 facts = load(ANSIBLE / "library" / "paxos_facts.py")
@@ -45,6 +48,26 @@ def test_a_file(
     found = {str(path): facts.file_state(str(path))}
     assert paxos.wrong_files([row], found) == ([row | {"mode": "0644"}] if is_wrong else [])
     assert paxos.wrong_files([row], found, folders=True) == []
+
+
+@pytest.mark.parametrize("source", ["~/mine.yml", "pyproject.toml", "/nowhere/mine.yml"])
+def test_ansible_finds_other_sources_itself(source: str) -> None:
+    row = {"path": "/etc/mine.yml", "src": source, "mode": "0644"} | MINE
+    assert paxos.wrong_files([row], {row["path"]: facts.file_state(str(ANSIBLE.parent / "pyproject.toml"))}) == [row]
+
+
+@pytest.mark.lab
+def test_no_file_is_written_after_one_that_is_refused(tmp_path: Path) -> None:
+    rows = [
+        {"path": str(tmp_path / name), "content": "text", "validate": f"{verdict} %s"} | MINE
+        for name, verdict in (("first", "true"), ("refused", "false"), ("last", "true"))
+    ]
+    task = {"import_role": {"name": "cluster", "tasks_from": "files"}, "vars": {"cluster_files": rows}}
+    here = {"ansible_connection": "local", "ansible_python_interpreter": sys.executable}
+    play = tmp_path / "play.yml"
+    play.write_text(yaml.safe_dump([{"hosts": "localhost", "vars": here, "tasks": [task]}]))
+    assert "failed to validate" in run(program("ansible-playbook"), "-i", "localhost,", str(play), code=2)
+    assert {path.name for path in tmp_path.iterdir()} == {"play.yml", "first"}
 
 
 def test_a_folder(tmp_path: Path) -> None:

@@ -36,6 +36,8 @@
     validate: "{{ item.validate | default(omit) }}"
   diff: "{{ ansible_diff_mode and '/certs/' not in item.path }}"
   notify: "{{ item.notify | default([]) }}"
+  register: cluster_file_written
   loop: "{{ cluster_files | wrong_files(cluster_files_found.facts.files) }}"
   loop_control:
     label: "{{ item.path }}"
+    break_when: cluster_file_written is failed # a later file may need this one, and no handler would run for it
