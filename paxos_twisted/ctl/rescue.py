@@ -93,15 +93,19 @@ def rescue(settings: Settings, node: str, yes: bool) -> None:
 
 
 def _check_none_serves(settings: Settings, config: Config, one: NodeId, seats: list[Seat]) -> None:
-    """The cluster may have gone on without this node. One id may stand at several addresses here."""
-    left = {MemberStatus(seat.node, "", seat.http) for seat in seats if seat.node != one}
-    while others := {NodeId(other.node): other for other in left}:
-        left -= {*others.values()}
-        statuses = all_statuses({node: settings.api(config, other) for node, other in others.items()})
-        for node, status in sorted(statuses.items()):
-            if isinstance(status, NodeStatus) and status.ready and status.cluster == config.shared.cluster:
-                advice = f"start node {one}, or let it in: paxosctl members set"
-                fail(f"node {node} serves clients, so nothing is lost: {advice}")
+    """The cluster may have gone on without this node, so the members that others know of are asked too. One id may
+    stand at several addresses here."""
+    known, asked = {(seat.node, seat.http) for seat in seats if seat.node != one}, set[tuple[NodeId, str]]()
+    while others := dict(known - asked):
+        asked |= others.items()
+        apis = {node: settings.api(config, MemberStatus(node, "", http)) for node, http in others.items()}
+        for node, status in sorted(all_statuses(apis).items()):
+            if isinstance(status, NodeStatus) and status.cluster == config.shared.cluster:
+                if status.ready:
+                    advice = f"start node {one}, or let it in: paxosctl members set"
+                    fail(f"node {node} serves clients, so nothing is lost: {advice}")
+                told = status.later_members or status.members
+                known |= {(NodeId(other.node), other.http) for other in told if other.node != one}
 
 
 def _check_others(settings: Settings, config: Config, one: NodeId, identities: dict[NodeId, str]) -> None:

@@ -429,8 +429,9 @@ class Epochs(Service):
             apis = self._apis_at([*standing.seats, *self._node.later.seats(standing)] or self._named)
             seen = self._statuses(apis)
             found = _newest(seen, apis, standing, identity, place)
-            if found is None and standing.has_taken_part:
-                return self._search_file(apis, standing, identity, place)
+            if standing.has_taken_part and (found is None or found.state is None):
+                in_file = self._search_file(apis, standing, identity, place)
+                return in_file if in_file and (found is None or in_file.epoch.number > found.epoch.number) else found
             if not standing.founders and (found is None or found.state is None):
                 has_source = any(one.ready for one in seen)
                 if not has_source or learner.status.trouble == NO_SOURCE:

@@ -20,6 +20,7 @@ from paxos_twisted.lab.local.ports import free_ports
 from paxos_twisted.lab.world import ClusterError
 from paxos_twisted.observe.node_api import NodeApi, NodeError, NodeRefused, NodeStatus, all_statuses, apis_of
 from paxos_twisted.storage.directory import DATABASE, place_of
+from paxos_twisted.storage.notes import LATER
 from paxos_twisted.types import NodeId
 
 pytestmark = pytest.mark.integration
@@ -346,7 +347,12 @@ def test_a_node_that_has_left_remembers_later_members_and_is_not_rescued_beside_
         for words in ("add", 3), ("remove", 2):
             upkeep.paxosctl(path, "members", *words, "--wait=100s")
         cluster.until(lambda: later() == [3], 60, "node 1 does not hear of the members")
-        cluster.stop(ONE, two)
+        cluster.stop(ONE)
+        (note := cluster.config.node(ONE).data_dir / LATER).rename(aside := tmp_path / LATER)
+        with pytest.raises(ClusterError, match="node 3 serves clients"):  # only node 2 knows that
+            upkeep.paxosctl(old, "rescue", 1, "--yes")
+        aside.rename(note)
+        cluster.stop(two)
         with pytest.raises(ClusterError, match="node 3 serves clients"):
             upkeep.paxosctl(old, "rescue", 1, "--yes")
         cluster.start(ONE)

@@ -38,11 +38,12 @@ def found_among(monkeypatch: pytest.MonkeyPatch, *statuses: NodeStatus) -> epoch
     node = MagicMock()
     node.config.shared.cluster = "demo"
     monkeypatch.setattr(epochs.Epochs, "_apis_at", lambda *_: apis)
-    monkeypatch.setattr(epochs, "all_statuses", lambda _: {status.node: status for status in statuses})
+    monkeypatch.setattr(epochs, "all_statuses", lambda asked: {one.node: one for one in statuses if one.node in asked})
     monkeypatch.setattr(epochs, "Backup", lambda answer: answer)
     monkeypatch.setattr(epochs, "_rest", lambda *_: [])
     monkeypatch.setattr(epochs, "Since", MagicMock())
-    return epochs.Epochs(node)._search(Standing(founders=((NodeId(3), "disk 3"),)), "disk 3", ("", Slot(5)))
+    standing = Standing(founders=((NodeId(3), "disk 3"),), is_member=True)
+    return epochs.Epochs(node)._search(standing, "disk 3", ("", Slot(5)))
 
 
 def test_a_member_that_serves_is_asked_first(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -60,6 +61,18 @@ def test_no_log_is_given_up_for_the_empty_state_of_a_node_that_lost_its_snapshot
 
 def test_a_node_of_another_cluster_shuts_nobody_out(monkeypatch: pytest.MonkeyPatch) -> None:
     assert found_among(monkeypatch, ahead(1, 20, cluster="other", members=MEMBERS[:1])) is None
+
+
+@pytest.mark.parametrize(("epoch_in_file", "taken"), [(3, 3), (1, 2)])
+def test_a_node_that_has_left_does_not_hide_the_members_in_the_file(
+    monkeypatch: pytest.MonkeyPatch, epoch_in_file: int, taken: int
+) -> None:
+    """It knows epoch 2, which has no seat for node 3. Another node of the file has node 3 for a member."""
+    in_file = epochs.Found(epochs.Epoch(epoch_in_file, (), ""), MagicMock())
+    monkeypatch.setattr(epochs.Epochs, "_search_file", lambda *_: in_file)
+    found = found_among(monkeypatch, ahead(1, 20, epoch=2, members=MEMBERS[:2]))
+    assert found is not None
+    assert found.epoch.number == taken
 
 
 def test_a_node_with_other_settings_does_not_catch_up() -> None:
