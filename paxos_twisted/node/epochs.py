@@ -430,8 +430,8 @@ class Epochs(Service):
             seen = self._statuses(apis)
             found = _newest(seen, apis, standing, identity, place)
             if standing.has_taken_part and (found is None or found.state is None):
-                in_file = self._search_file(apis, standing, identity, place)
-                return in_file if in_file and (found is None or in_file.epoch.number > found.epoch.number) else found
+                known = standing if found is None else msgspec.structs.replace(standing, epoch=found.epoch.number)
+                return self._search_file(apis, known, identity, place) or found
             if not standing.founders and (found is None or found.state is None):
                 has_source = any(one.ready for one in seen)
                 if not has_source or learner.status.trouble == NO_SOURCE:

@@ -30,14 +30,16 @@ def ahead(node: int, applied: int, **more: Any) -> NodeStatus:
 
 
 def found_among(monkeypatch: pytest.MonkeyPatch, *statuses: NodeStatus) -> epochs.Found | None:
-    """What node 3 finds. Each of the others gives a state of the slot that it has applied."""
+    """What node 3 finds. Each of the others gives a state of the slot that it has applied. It knows nodes 1 and 2 as
+    members, and others only from its file."""
     apis = {status.node: MagicMock() for status in statuses}
     for status in statuses:
         head = apis[status.node].long_order.return_value.__enter__.return_value.head
         head.epoch, head.slot = status.epoch, status.applied
     node = MagicMock()
     node.config.shared.cluster = "demo"
-    monkeypatch.setattr(epochs.Epochs, "_apis_at", lambda *_: apis)
+    monkeypatch.setattr(epochs.Epochs, "_apis_at", lambda *_: {one: api for one, api in apis.items() if one < 3})
+    monkeypatch.setattr(epochs, "apis_of", lambda *_: apis)
     monkeypatch.setattr(epochs, "all_statuses", lambda asked: {one.node: one for one in statuses if one.node in asked})
     monkeypatch.setattr(epochs, "Backup", lambda answer: answer)
     monkeypatch.setattr(epochs, "_rest", lambda *_: [])
@@ -68,9 +70,7 @@ def test_a_node_that_has_left_does_not_hide_the_members_in_the_file(
     monkeypatch: pytest.MonkeyPatch, epoch_in_file: int, taken: int
 ) -> None:
     """It knows epoch 2, which has no seat for node 3. Another node of the file has node 3 for a member."""
-    in_file = epochs.Found(epochs.Epoch(epoch_in_file, (), ""), MagicMock())
-    monkeypatch.setattr(epochs.Epochs, "_search_file", lambda *_: in_file)
-    found = found_among(monkeypatch, ahead(1, 20, epoch=2, members=MEMBERS[:2]))
+    found = found_among(monkeypatch, ahead(1, 20, epoch=2, members=MEMBERS[:2]), ahead(7, 30, epoch=epoch_in_file))
     assert found is not None
     assert found.epoch.number == taken
 
