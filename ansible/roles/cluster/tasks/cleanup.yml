@@ -4,7 +4,7 @@
     paths: "{{ cluster_install_dir }}"
     file_type: directory
   register: cluster_releases
-  when: not ansible_check_mode or cluster_complete.stat.exists
+  when: not ansible_check_mode or cluster_machine.facts.unit.exists
 
 - name: Remove all but this one and the two before it
   ansible.builtin.file:
