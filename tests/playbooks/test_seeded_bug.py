@@ -41,9 +41,9 @@ def test_the_copy_is_broken_and_says_so(tmp_path: Path) -> None:
 
 
 def test_the_shipped_programs_have_no_such_switch() -> None:
-    for path in (seeded.REPOSITORY / "paxos_twisted").rglob("*.py"):
-        if "sim" not in path.relative_to(seeded.REPOSITORY).parts:
-            assert "sim.mutants" not in path.read_text(), path
+    package = seeded.REPOSITORY / "paxos_twisted"
+    knowing = {path.relative_to(package) for path in package.rglob("*.py") if "simulator.muta" in path.read_text()}
+    assert {path.parts[0] for path in knowing} == {"lab"}
 
 
 def test_what_cannot_be_made_is_told(tmp_path: Path) -> None:
