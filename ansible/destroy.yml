@@ -41,25 +41,11 @@
         excludes: lost+found
       register: destroy_data
 
-    - name: Remove its data
-      ansible.builtin.file:
-        path: "{{ item.path }}"
-        state: absent
-      loop: "{{ destroy_data.files }}"
-      loop_control:
-        label: "{{ item.path }}"
-
-    - name: Remove the folder of its data, unless it is a disk of its own
-      ansible.builtin.file:
-        path: /var/lib/paxosnode
-        state: absent
-      when: not destroy_machine.facts.data.is_mount
-
-    - name: Remove its configuration and unit
-      ansible.builtin.file:
-        path: "{{ item }}"
-        state: absent
-      loop: [/etc/paxosnode, /etc/systemd/system/paxosnode.service, /run/systemd/system/paxosnode.service.d]
+    - name: Remove its data, its configuration and its unit
+      paxos_files:
+        absent: >-
+          {{ destroy_data.files | map(attribute='path') + ([] if destroy_machine.facts.data.is_mount else ['/var/lib/paxosnode'])
+             + ['/etc/paxosnode', '/etc/systemd/system/paxosnode.service', '/run/systemd/system/paxosnode.service.d'] }}
 
     - name: Remove its user
       ansible.builtin.user:
@@ -79,32 +65,34 @@
       register: destroy_commands
       changed_when: destroy_commands.stdout | length > 0
 
-    - name: Stop the backups, and the service that updates the targets
+    - name: Look for the backups, and for the service that updates the targets
+      ansible.builtin.find:
+        paths: /etc/systemd/system
+        patterns: [paxos-backup.timer, paxos-backup-trial.timer, paxos-targets.service]
+      register: destroy_units
+
+    - name: Stop them
       ansible.builtin.systemd_service:
         name: "{{ item }}"
         enabled: false
         state: stopped
-      loop: [paxos-backup.timer, paxos-backup-trial.timer, paxos-targets.service]
-      register: destroy_timer
-      failed_when: destroy_timer is failed and 'Could not find' not in destroy_timer.msg
+      loop: "{{ destroy_units.files | map(attribute='path') | map('basename') }}"
 
     - name: Remove them
-      ansible.builtin.file:
-        path: "{{ item }}"
-        state: absent
-      loop:
-        - "{{ destroy_programs }}"
-        - /etc/paxos-twisted
-        - /etc/profile.d/paxos-twisted.sh
-        - /etc/systemd/system/paxos-backup.service
-        - /etc/systemd/system/paxos-backup.timer
-        - /etc/systemd/system/paxos-backup-trial.service
-        - /etc/systemd/system/paxos-backup-trial.timer
-        - /etc/systemd/system/paxos-targets.service
-        - /usr/local/lib/paxos-backup
-        - /usr/local/lib/paxos-backup-trial
-        - /var/lib/prometheus/node-exporter/paxos_backup.prom
-        - /var/lib/prometheus/node-exporter/paxos_backup_trial.prom
+      paxos_files:
+        absent:
+          - "{{ destroy_programs }}"
+          - /etc/paxos-twisted
+          - /etc/profile.d/paxos-twisted.sh
+          - /etc/systemd/system/paxos-backup.service
+          - /etc/systemd/system/paxos-backup.timer
+          - /etc/systemd/system/paxos-backup-trial.service
+          - /etc/systemd/system/paxos-backup-trial.timer
+          - /etc/systemd/system/paxos-targets.service
+          - /usr/local/lib/paxos-backup
+          - /usr/local/lib/paxos-backup-trial
+          - /var/lib/prometheus/node-exporter/paxos_backup.prom
+          - /var/lib/prometheus/node-exporter/paxos_backup_trial.prom
 
     - name: Forget the unit
       ansible.builtin.systemd_service:
@@ -116,17 +104,15 @@
   become: true
   tasks:
     - name: Remove our files
-      ansible.builtin.file:
-        path: "{{ item }}"
-        state: absent
-      loop:
-        - /etc/prometheus/certs
-        - /etc/prometheus/rules
-        - /etc/prometheus/targets
-        - /etc/grafana/paxos
-        - /etc/grafana/provisioning/datasources/paxos.yml
-        - /etc/grafana/provisioning/dashboards/paxos.yml
-        - /etc/systemd/system/grafana-server.service.d/paxos.conf
+      paxos_files:
+        absent:
+          - /etc/prometheus/certs
+          - /etc/prometheus/rules
+          - /etc/prometheus/targets
+          - /etc/grafana/paxos
+          - /etc/grafana/provisioning/datasources/paxos.yml
+          - /etc/grafana/provisioning/dashboards/paxos.yml
+          - /etc/systemd/system/grafana-server.service.d/paxos.conf
 
     - name: Remove the packages
       ansible.builtin.apt:

@@ -3,8 +3,8 @@
 Each check returns a list of sentences, one for each thing that is wrong, that say what to do about it.
 """
 
+import base64
 import difflib
-import hashlib
 import ipaddress
 import re
 from collections.abc import Iterable, Mapping
@@ -119,22 +119,18 @@ def with_folders(files: list[Mapping[str, str]]) -> list[Mapping[str, str]]:
     return [*({"path": folder} for folder in sorted({str(Path(file["path"]).parent) for file in files})), *files]
 
 
-def wrong_files(
-    wanted: Iterable[Mapping[str, str]], found: Mapping[str, Mapping[str, str]], folders: bool = False
-) -> list[dict[str, str]]:
-    """The files, or the folders, that a machine lacks or has otherwise. They are returned with owner, group and mode.
-
-    `wanted`: see roles/cluster/tasks/files.yml. `found`: the `files` of paxos_facts.
-    """
-    wrong = []
-    for given in wanted:
-        if folders != ("src" not in given and "content" not in given):
-            continue
-        file = {"owner": "root", "group": "root", "mode": "0755" if folders else "0644", **given}
-        digest = "folder" if folders else _digest(file)
-        if found.get(file["path"]) != {"digest": digest, **{key: file[key] for key in ("owner", "group", "mode")}}:
-            wrong.append(file)
-    return wrong
+def with_contents(files: Iterable[Mapping[str, str]], sources: Iterable[str]) -> list[dict[str, str]]:
+    """Such rows as the module paxos_files takes them. `sources`: the texts of the rows that have a `src`, in order."""
+    texts, rows = iter(sources), []
+    for file in files:
+        row = dict(file)
+        text = next(texts) if row.pop("src", None) is not None else row.pop("content", None)
+        if text is None:
+            rows.append({"mode": "0755", **row})
+        else:
+            content = text.encode(errors="surrogateescape")
+            rows.append({"mode": "0644", **row, "base64": base64.b64encode(content).decode()})
+    return rows
 
 
 def change_problems(wanted: str, found: Mapping[str, str], stop_all: bool, anew: Iterable[int] = ()) -> list[str]:
@@ -382,14 +378,6 @@ def _is_ip(text: str) -> bool:
     return "%" not in text
 
 
-def _digest(file: Mapping[str, str]) -> str:
-    """Empty for a source that the module copy has to look for, or to complain about."""
-    if "content" in file:
-        return hashlib.sha256(file["content"].encode()).hexdigest()
-    source = Path(file["src"])
-    return hashlib.sha256(source.read_bytes()).hexdigest() if source.is_absolute() and source.is_file() else ""
-
-
 def _have(hosts: list[str]) -> str:
     return f"{_listed(hosts)} {'has' if len(hosts) == 1 else 'have'}"
 
@@ -416,7 +404,7 @@ class FilterModule:
             "cluster_nodes": cluster_nodes,
             "copies": copies,
             "with_folders": with_folders,
-            "wrong_files": wrong_files,
+            "with_contents": with_contents,
             "change_problems": change_problems,
             "start_problems": start_problems,
             "changes_members": changes_members,

@@ -3,13 +3,10 @@
 One round trip per machine. Written for old Pythons too, so that they can be told to be too old.
 """
 
-import grp
 import hashlib
 import os
 import platform
-import pwd
 import re
-import stat
 import subprocess
 import sys
 import time
@@ -46,8 +43,12 @@ options:
     type: list
     elements: int
     default: []
-  files:
-    description: Files and folders. Owner, group, mode and a digest are told of those that are there.
+  install_dir:
+    description: The folder of the releases.
+    type: str
+    default: ""
+  packages:
+    description: Debian packages. Those of them that are installed are told.
     type: list
     elements: str
     default: []
@@ -76,7 +77,8 @@ def main():
             "config": {"type": "str", "default": ""},
             "authority": {"type": "str", "default": ""},
             "ports": {"type": "list", "elements": "int", "default": []},
-            "files": {"type": "list", "elements": "str", "default": []},
+            "install_dir": {"type": "str", "default": ""},
+            "packages": {"type": "list", "elements": "str", "default": []},
         },
         supports_check_mode=True,
     )
@@ -97,7 +99,8 @@ def main():
         "data": data_directory(wanted["data_dir"]),
         "listeners": listeners(set(wanted["ports"])),
         "linked": linked("/usr/local/bin"),
-        "files": {path: file_state(path) for path in wanted["files"]},
+        "programs": programs(wanted["install_dir"]),
+        "packages": installed(wanted["packages"]),
     }
     for one in facts["listeners"]:
         one["is_ours"] = one["pid"] is not None and one["pid"] == unit["pid"]
@@ -118,21 +121,32 @@ def digest(path):
     return hashlib.sha256(text.encode()).hexdigest() if text else ""
 
 
-def file_state(path):
-    """None if it is not there, or is neither a plain file nor a folder, or if its owner has no name."""
+def output(*words):
+    """What a program prints; empty when there is no such program."""
     try:
-        about = os.lstat(path)
-        if stat.S_ISDIR(about.st_mode):
-            content = "folder"
-        elif stat.S_ISREG(about.st_mode):
-            with open(path, "rb") as file:
-                content = hashlib.sha256(file.read()).hexdigest()
-        else:
-            return None
-        owner, group = pwd.getpwuid(about.st_uid).pw_name, grp.getgrgid(about.st_gid).gr_name
-    except (OSError, KeyError):
-        return None
-    return {"digest": content, "owner": owner, "group": group, "mode": format(stat.S_IMODE(about.st_mode), "04o")}
+        done = subprocess.run(words, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, check=False)
+    except OSError:
+        return ""
+    return done.stdout.decode("utf-8", "replace")
+
+
+def programs(folder):
+    """The releases in a folder, the oldest first; which of them are complete; and which one the commands use."""
+    paths = [os.path.join(folder, name) for name in os.listdir(folder)] if os.path.isdir(folder) else []
+    paths = sorted((path for path in paths if os.path.isdir(path) and not os.path.islink(path)), key=os.path.getmtime)
+    current = os.path.join(folder, "current")
+    return {
+        "releases": [os.path.basename(path) for path in paths],
+        "complete": [os.path.basename(path) for path in paths if os.path.exists(path + "/.complete")],
+        "current": os.readlink(current) if folder and os.path.islink(current) else "",
+    }
+
+
+def installed(packages):
+    text = (
+        output("dpkg-query", "--show", "--showformat=${Package} ${db:Status-Status}\n", *packages) if packages else ""
+    )
+    return re.findall(r"^(\S+) installed$", text, re.M)
 
 
 def os_release():
@@ -145,15 +159,7 @@ def os_release():
 def unit_state(unit):
     """How systemd sees the node, and which deployment its process was started from."""
     wanted = ("LoadState", "ActiveState", "SubState", "MainPID", "UnitFileState", "Result", "StatusText")
-    try:
-        text = subprocess.run(
-            ["systemctl", "show", unit, "--property", ",".join(wanted)],
-            stdout=subprocess.PIPE,
-            stderr=subprocess.DEVNULL,
-            check=False,
-        ).stdout.decode("utf-8", "replace")
-    except OSError:
-        text = ""
+    text = output("systemctl", "show", unit, "--property", ",".join(wanted))
     state = dict(line.partition("=")[::2] for line in text.splitlines())
     pid = int(state.get("MainPID") or 0) or None
     running = ""
@@ -169,6 +175,7 @@ def unit_state(unit):
         "status": state.get("StatusText", ""),
         "pid": pid,
         "deployment": running,
+        "release": read(f"/proc/{pid}/cmdline").partition("/bin/python\0")[0] if pid else "",
     }
 
 

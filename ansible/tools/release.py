@@ -1,8 +1,8 @@
-"""Build what is installed on machines: our wheel, those of all it needs, and a list of their hashes, as one archive.
+"""Build what is installed on machines: our package and all it needs, installed and compiled, as one archive.
 
     python tools/release.py --target 3.11-x86_64 --out .build
 
-Prints one JSON object, by target: where the archive is, the release's name (a digest of the wheels), the commands it
+Prints one JSON object, by target: where the archive is, the release's name (a digest of what is in it), the commands it
 brings, and whether it was built anew. Nothing is built when neither the sources nor the list of requirements have
 changed. Only the standard library is used: it runs with whatever Python Ansible runs with.
 """
@@ -11,6 +11,8 @@ import argparse
 import configparser
 import hashlib
 import json
+import os
+import re
 import subprocess
 import sys
 import tarfile
@@ -25,6 +27,12 @@ REQUIREMENTS = REPOSITORY / "ansible" / "node-requirements.txt"
 SOURCES = ("pyproject.toml", "README.md", "LICENSE", "paxos_twisted", "client/paxos_twisted_client")
 GLIBC = ("2_17", "2_24", "2_27", "2_28", "2_31", "2_34", "2_35", "2_36")
 """Versions that wheels are built for, up to the one of Debian 12 and Ubuntu 24.04."""
+UNUSED = re.compile(r"site-packages/(.*/tests?|pygments/lexers|twisted/(conch|mail|names|spread|words))/")
+"""Not worth compiling: it is more than half of all lines, and no program of ours imports it."""
+SHEBANG = re.compile(r"\A#!.*\n('''exec' .*\n' '''\n)?")
+"""How pip names this machine's Python in a command. A path that is long, or has spaces, takes three lines."""
+MOMENT = 1_000_000_000
+"""The time of all files. A compiled file counts only if it names the time of its source."""
 
 
 class BuildError(Exception):
@@ -44,31 +52,23 @@ def build(python: str, machine: str, out: Path, source: Path) -> dict[str, Any]:
     stamp = _digest(source)
     if stamp_file.exists():
         known: dict[str, Any] = json.loads(stamp_file.read_text())
-        if known["stamp"] == stamp and "commands" in known and (folder / known["archive"]).exists():
+        if known["stamp"] == stamp and (folder / known["archive"]).exists():
             return {**known, "archive": str(folder / known["archive"]), "changed": False}
     folder.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(prefix="wheels-", dir=folder) as name:
-        wheels = Path(name) / "wheels"
-        _pip("wheel", "--no-deps", "--wheel-dir", wheels, source)
-        (ours,) = wheels.glob("*.whl")
-        _download(python, machine, wheels)
-        (pip,) = wheels.glob("pip-*.whl")
+    with tempfile.TemporaryDirectory(prefix="release-", dir=folder) as name:
+        _pip("wheel", "--no-deps", "--wheel-dir", name, source)
+        (ours,) = Path(name).glob("*.whl")
         commands = _commands(ours)
-        release = _write_lock(wheels)
+        release = hashlib.sha256(folder.name.encode() + REQUIREMENTS.read_bytes() + ours.read_bytes()).hexdigest()[:12]
         archive = folder / f"{release}.tar.gz"
-        _pack(wheels, archive)
+        root = Path(name) / "root"
+        _install(python, machine, ours, root)
+        _compile(python, root)
+        _pack(root, archive)
     for old in folder.glob("*.tar.gz"):
         if old != archive:
             old.unlink()
-    version = ours.name.split("-")[1]
-    made: dict[str, Any] = {
-        "stamp": stamp,
-        "release": release,
-        "version": version,
-        "pip": pip.name,
-        "archive": archive.name,
-    }
-    made |= {"commands": commands}
+    made: dict[str, Any] = {"stamp": stamp, "release": release, "archive": archive.name, "commands": commands}
     stamp_file.write_text(json.dumps(made, indent=2) + "\n")
     return {**made, "archive": str(archive), "changed": True}
 
@@ -83,7 +83,7 @@ def _files(source: Path) -> Iterator[Path]:
 
 
 def _digest(source: Path) -> str:
-    digest = hashlib.sha256(REQUIREMENTS.read_bytes())
+    digest = hashlib.sha256(REQUIREMENTS.read_bytes() + Path(__file__).read_bytes())
     for file in _files(source):
         if file.name != "dropin.cache":
             content = hashlib.sha256(file.read_bytes()).hexdigest()
@@ -91,16 +91,34 @@ def _digest(source: Path) -> str:
     return digest.hexdigest()
 
 
-def _download(python: str, machine: str, wheels: Path) -> None:
-    """Fetch wheels for the machine, which may be of another kind than this one."""
+def _install(python: str, machine: str, ours: Path, root: Path) -> None:
+    """Lay out the files as in a virtual environment of the machine, which may be of another kind than this one."""
     digits = python.replace(".", "")
     platforms = [f"manylinux_{version}_{machine}" for version in GLIBC] + [f"manylinux2014_{machine}"]
+    packages = root / "lib" / f"python{python}" / "site-packages"
     _pip(
-        *("download", "--only-binary=:all:", "--no-deps", "--dest", wheels, "--requirement", REQUIREMENTS),
+        *("install", "--only-binary=:all:", "--no-deps", "--no-compile", "--no-user", "--target", packages),
         *("--implementation", "cp", "--python-version", python, "--abi", f"cp{digits}", "--abi", "abi3"),
         *("--abi", "none"),
         *(word for platform in platforms for word in ("--platform", platform)),
+        *("--requirement", REQUIREMENTS, ours),
     )
+    for command in (packages / "bin").rename(root / "bin").iterdir():
+        command.write_text(SHEBANG.sub("#!python\n", command.read_text()))  # install.sh names the machine's
+    for origin in packages.glob("*.dist-info/direct_url.json"):  # it names a folder of this machine
+        origin.unlink()
+
+
+def _compile(python: str, root: Path) -> None:
+    """Compile once for all machines, if they have this Python. Else each compiles the list that is written here."""
+    sources = [str(path.relative_to(root)) for path in sorted(root.rglob("*.py")) if not UNUSED.search(str(path))]
+    (root / "compile.txt").write_text("".join(f"{source}\n" for source in sources))
+    for source in sources:
+        os.utime(root / source, (MOMENT, MOMENT))
+    if python == "{}.{}".format(*sys.version_info):
+        subprocess.run(
+            [sys.executable, "-I", "-m", "compileall", "-qq", "-j0", "-x", UNUSED.pattern, "lib"], cwd=root, check=False
+        )
 
 
 def _commands(wheel: Path) -> list[str]:
@@ -113,30 +131,17 @@ def _commands(wheel: Path) -> list[str]:
     return sorted(points["console_scripts"])
 
 
-def _write_lock(wheels: Path) -> str:
-    """Write the hashes of all wheels, for pip's --require-hashes. Returns the release's name."""
-    lines = []
-    for wheel in sorted(wheels.glob("*.whl")):
-        name, version = wheel.name.split("-")[:2]
-        lines.append(f"{name}=={version} --hash=sha256:{hashlib.sha256(wheel.read_bytes()).hexdigest()}\n")
-    text = "".join(lines)
-    (wheels / "requirements.lock").write_text(text)
-    return hashlib.sha256(text.encode()).hexdigest()[:12]
-
-
-def _pack(wheels: Path, archive: Path) -> None:
-    """The same wheels give the same archive, byte for byte."""
-
+def _pack(root: Path, archive: Path) -> None:
     def anonymous(entry: tarfile.TarInfo) -> tarfile.TarInfo:
         entry.uid = entry.gid = 0
         entry.uname = entry.gname = "root"
-        entry.mtime = 0
-        entry.mode = 0o755 if entry.isdir() else 0o644
+        entry.mtime = MOMENT
+        entry.mode = 0o755 if entry.mode & 0o100 else 0o644
         return entry
 
     unfinished = archive.with_name(archive.name + ".new")
     with tarfile.open(unfinished, "w:gz", compresslevel=1) as tar:
-        for file in sorted(wheels.iterdir()):
+        for file in sorted(root.iterdir()):
             tar.add(file, file.name, filter=anonymous)
     unfinished.replace(archive)
 

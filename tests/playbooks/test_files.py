@@ -1,81 +1,121 @@
 """A playbook writes only the files that are wrong. So it must notice every way in which one can be wrong."""
 
 import grp
+import json
 import os
 import pwd
+import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import pytest
 import yaml
-from test_inventory_checks import ANSIBLE, load, paxos
+from test_inventory_checks import ANSIBLE, paxos
 from test_playbooks import program, run
 
 pytest.importorskip("ansible", reason="Ansible is not here; type: pip install --group lab")
-facts = load(ANSIBLE / "library" / "paxos_facts.py")
+pytestmark = pytest.mark.lab
 
 MINE = {"owner": pwd.getpwuid(os.getuid()).pw_name, "group": grp.getgrgid(os.getgid()).gr_name}
+
+
+def module(*rows: dict[str, str], **arguments: object) -> Any:
+    """What paxos_files answers."""
+    asked = {"ANSIBLE_MODULE_ARGS": {"files": paxos.with_contents([MINE | row for row in rows], []), **arguments}}
+    words = [sys.executable, str(ANSIBLE / "library/paxos_files.py")]
+    return json.loads(
+        subprocess.run(words, input=json.dumps(asked).encode(), stdout=subprocess.PIPE, check=False).stdout
+    )
 
 
 def link_to_its_like(path: Path) -> None:
     path.symlink_to(path.rename(path.with_name("elsewhere")))
 
 
-@pytest.mark.parametrize("kind", ["src", "content"])
-@pytest.mark.parametrize(
-    ("harm", "wanted", "is_wrong"),
-    [
-        pytest.param(Path.touch, {}, False, id="it is right"),
-        pytest.param(Path.unlink, {}, True, id="it is gone"),
-        pytest.param(lambda path: path.write_text("größe"), {}, True, id="another text"),
-        pytest.param(lambda path: path.chmod(0o666), {}, True, id="another mode"),
-        pytest.param(lambda path: path.chmod(0o4644), {}, True, id="setuid"),
-        pytest.param(link_to_its_like, {}, True, id="a link"),
-        pytest.param(Path.touch, {"owner": "somebody"}, True, id="another owner"),
-        pytest.param(Path.touch, {"group": "others"}, True, id="another group"),
-    ],
-)
-def test_a_file(
-    tmp_path: Path, kind: str, harm: Callable[[Path], object], wanted: dict[str, str], is_wrong: bool
-) -> None:
-    source, path = tmp_path / "source", tmp_path / "file"
-    for one in source, path:
-        one.write_text("größe\n")
-        one.chmod(0o644)
-    harm(path)
-    row = {"path": str(path), kind: str(source) if kind == "src" else "größe\n"} | MINE | wanted
-    found = {str(path): facts.file_state(str(path))}
-    assert paxos.wrong_files([row], found) == ([row | {"mode": "0644"}] if is_wrong else [])
-    assert paxos.wrong_files([row], found, folders=True) == []
+HARMS: dict[str, Callable[[Path], object]] = {
+    "gone": Path.unlink,
+    "another text": lambda path: path.write_text("größe"),
+    "another mode": lambda path: path.chmod(0o666),
+    "setuid": lambda path: path.chmod(0o4644),
+    "a link": link_to_its_like,
+}
+if os.getuid() == 0:
+    HARMS |= {
+        "another owner": lambda path: os.chown(path, 1, -1),
+        "a nameless group": lambda path: os.chown(path, -1, 4711),
+    }
 
 
-@pytest.mark.parametrize("source", ["~/mine.yml", "pyproject.toml", "/nowhere/mine.yml"])
-def test_ansible_finds_other_sources_itself(source: str) -> None:
-    row = {"path": "/etc/mine.yml", "src": source, "mode": "0644"} | MINE
-    assert paxos.wrong_files([row], {row["path"]: facts.file_state(str(ANSIBLE.parent / "pyproject.toml"))}) == [row]
+def test_the_files_that_are_wrong_are_written_and_their_handlers_told(tmp_path: Path) -> None:
+    rows = [{"path": str(tmp_path / name), "content": "größe\n", "notify": name} for name in ("right", *HARMS)]
+    module(*rows)
+    for name, harm in HARMS.items():
+        harm(tmp_path / name)
+    assert module(*rows, _ansible_check_mode=True)["handlers"] == list(HARMS)
+    assert module(*rows)["handlers"] == list(HARMS)
+    assert not module(*rows)["changed"]
+    for path in (tmp_path / name for name in HARMS):
+        about = path.lstat()
+        assert (path.read_text(), about.st_mode, about.st_uid, about.st_gid) == (
+            "größe\n",
+            0o100644,
+            os.getuid(),
+            os.getgid(),
+        )
 
 
-@pytest.mark.lab
-def test_no_file_is_written_after_one_that_is_refused(tmp_path: Path) -> None:
-    rows = [
-        {"path": str(tmp_path / name), "content": "text", "validate": f"{verdict} %s"} | MINE
-        for name, verdict in (("first", "true"), ("refused", "false"), ("last", "true"))
-    ]
-    task = {"import_role": {"name": "cluster", "tasks_from": "files"}, "vars": {"cluster_files": rows}}
+def test_folders_are_made_and_one_may_be_a_link_to_another_disk(tmp_path: Path) -> None:
+    right, link, opened, deep, file = (tmp_path / name for name in ("right", "link", "open", "gone/too", "file"))
+    for folder, mode in (right, 0o755), (opened, 0o777):
+        folder.mkdir()
+        folder.chmod(mode)
+    link.symlink_to(right)
+    assert module(*({"path": str(path)} for path in (right, link, opened, deep)))["paths"] == [str(opened), str(deep)]
+    assert {path.stat().st_mode for path in (opened, deep, deep.parent)} == {0o40755}
+    file.touch(0o755)
+    assert module({"path": str(file)})["msg"].startswith(f"{file}: [Errno 17] File exists")
+
+
+def test_of_a_link_only_the_link_is_removed(tmp_path: Path) -> None:
+    for name in "stays", "goes":
+        (tmp_path / name / "within").mkdir(parents=True)
+    (tmp_path / "link").symlink_to("stays")
+    absent = [str(tmp_path / name) for name in ("link", "goes", "never there")]
+    assert module(absent=absent, _ansible_check_mode=True)["paths"] == module(absent=absent)["paths"] == absent[:2]
+    assert {path.name for path in tmp_path.rglob("*")} == {"stays", "within"}
+
+
+def play(folder: Path, rows: list[dict[str, str]], code: int) -> str:
+    task = {
+        "import_role": {"name": "cluster", "tasks_from": "files"},
+        "vars": {"cluster_files": [MINE | row for row in rows]},
+    }
     here = {"ansible_connection": "local", "ansible_python_interpreter": sys.executable}
-    play = tmp_path / "play.yml"
-    play.write_text(yaml.safe_dump([{"hosts": "localhost", "vars": here, "tasks": [task]}]))
-    assert "failed to validate" in run(program("ansible-playbook"), "-i", "localhost,", str(play), code=2)
+    (folder / "play.yml").write_text(
+        yaml.safe_dump([{"hosts": "localhost", "gather_facts": False, "vars": here, "tasks": [task]}])
+    )
+    return run(program("ansible-playbook"), "--diff", "-vvv", "-i", "localhost,", str(folder / "play.yml"), code=code)
+
+
+def test_no_file_is_written_after_one_that_is_refused(tmp_path: Path) -> None:
+    verdicts = {"first": "true", "refused": "false", "last": "true"}
+    rows = [{"path": str(tmp_path / name), "content": "text", "validate": f"{verdicts[name]} %s"} for name in verdicts]
+    assert "failed to validate" in play(tmp_path, rows, code=2)
     assert {path.name for path in tmp_path.iterdir()} == {"play.yml", "first"}
 
 
-def test_a_folder(tmp_path: Path) -> None:
-    for name, mode in ("right", 0o755), ("open", 0o777):
-        (tmp_path / name).mkdir()
-        (tmp_path / name).chmod(mode)
-    (tmp_path / "file").touch(0o755)
-    rows = [{"path": str(tmp_path / name)} | MINE for name in ("right", "open", "file", "gone")]
-    found = {row["path"]: facts.file_state(row["path"]) for row in rows}
-    assert paxos.wrong_files(rows, found, folders=True) == [row | {"mode": "0755"} for row in rows[1:]]
-    assert paxos.wrong_files(rows, found) == []
+def test_sources_are_copied_as_they_are_and_no_key_is_shown(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    texts = {"at home": "{{ $labels.node }} größe\r\n\n", "beside the play": "", "key": "do not tell"}
+    for name, text in texts.items():
+        (tmp_path / name).write_bytes(text.encode())
+    sources = {"at home": "~/at home", "beside the play": "beside the play", "certs/key": str(tmp_path / "key")}
+    rows = paxos.with_folders(
+        [{"path": str(tmp_path / "to" / name), "src": source} for name, source in sources.items()]
+    )
+    output = play(tmp_path, rows, code=0)
+    assert [(tmp_path / "to" / name).read_bytes().decode() for name in sources] == list(texts.values())
+    assert "+{{ $labels.node }} größe" in output
+    assert "do not tell" not in output and "ZG8gbm90IHRlbGw" not in output

@@ -18,7 +18,7 @@ def load(path: Path) -> Any:
     spec = importlib.util.spec_from_file_location(f"ansible_{path.stem}", path)
     assert spec is not None and spec.loader is not None
     module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
+    exec(compile(path.read_text(), path, "exec"), vars(module))  # Ansible would take a __pycache__ for an inventory
     return module
 
 

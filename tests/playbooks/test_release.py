@@ -33,7 +33,7 @@ def test_nothing_that_a_pinned_package_needs_is_missing() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     extras = {canonicalize_name(wanted.name): wanted.extras for wanted in map(Requirement, project["dependencies"])}
     missing = set()
-    for name in PINNED.keys() - {"pip"}:
+    for name in PINNED:
         for text in requires(name) or ():
             wanted = Requirement(text)
             asked = ("", *extras.get(name, ()))

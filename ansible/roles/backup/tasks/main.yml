@@ -1,20 +1,13 @@
 ---
-- name: Install the script
-  ansible.builtin.copy:
-    src: "{{ backup_job.name }}"
-    dest: "/usr/local/lib/{{ backup_job.name }}"
-    owner: root
-    group: root
-    mode: "0755"
-
-- name: Write its service and its timer
-  ansible.builtin.template:
-    src: job.{{ item }}.j2
-    dest: "/etc/systemd/system/{{ backup_job.name }}.{{ item }}"
-    owner: root
-    group: root
-    mode: "0644"
-  loop: [service, timer]
+- name: Write the script, its service and its timer
+  ansible.builtin.import_role:
+    name: cluster
+    tasks_from: files
+  vars:
+    cluster_files:
+      - {path: "/usr/local/lib/{{ backup_job.name }}", src: "roles/backup/files/{{ backup_job.name }}", mode: "0755"}
+      - {path: "/etc/systemd/system/{{ backup_job.name }}.service", content: "{{ lookup('ansible.builtin.template', 'job.service.j2') }}"}
+      - {path: "/etc/systemd/system/{{ backup_job.name }}.timer", content: "{{ lookup('ansible.builtin.template', 'job.timer.j2') }}"}
 
 - name: Start the timer, and at every boot
   ansible.builtin.systemd_service:

@@ -5,7 +5,7 @@
     tasks_from: files
   vars:
     cluster_files: "{{ bankclient_folders + bankclient_certificate + bankclient_settings }}"
-  when: not ansible_check_mode or cluster_complete.stat.exists
+  when: not ansible_check_mode or cluster_release.release in cluster_machine.facts.programs.complete
   tags: [configure]
 
 - name: Ask something harmless

@@ -8,6 +8,7 @@
     state: link
     force: "{{ ansible_check_mode }}"
     follow: false
+  when: cluster_machine.facts.programs.current != cluster_release.release
 
 - name: Put the commands on the path
   ansible.builtin.command:

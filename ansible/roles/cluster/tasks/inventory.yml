@@ -1,5 +1,6 @@
 ---
-- name: Check the inventory
+# The filter in the name makes Ansible load all filters now. Else each of its workers does, for each task and host.
+- name: Check the inventory {{ ansible_inventory_sources | select('string') | map('basename') | join(', ') }}
   ansible.builtin.fail:
     msg: |-
       The inventory {{ inventory_dir }} cannot be used. Nothing was touched.

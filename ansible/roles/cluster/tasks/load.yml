@@ -2,16 +2,14 @@
 # With cluster_load: clients that go on working until judge.yml ends them, on the first host of the play.
 
 - name: Name an auction
-  ansible.builtin.command:
-    argv: [date, "+load-%s"]
-  register: cluster_auction
-  changed_when: false
+  ansible.builtin.set_fact:
+    cluster_auction: load-{{ now(fmt='%s') }}
   run_once: true
 
 # To bids in an auction that does not exist there is one answer only: nothing could be judged by it.
 - name: Open an auction to bid in
   ansible.builtin.command:
-    argv: [/usr/local/bin/auctionclient, "--config={{ cluster_client_config }}", start, "{{ cluster_auction.stdout }}", open]
+    argv: [/usr/local/bin/auctionclient, "--config={{ cluster_client_config }}", start, "{{ cluster_auction }}", open]
   changed_when: false
   when: cluster_load | bool and cluster_application == 'auction'
   run_once: true
@@ -27,7 +25,7 @@
 
 - name: Begin a load that lasts until it is stopped
   ansible.builtin.command:
-    argv: "{{ cluster_bench_words + (['--auction=' ~ cluster_auction.stdout] if cluster_application == 'auction' else []) }}"
+    argv: "{{ cluster_bench_words + (['--auction=' ~ cluster_auction] if cluster_application == 'auction' else []) }}"
   vars:
     cluster_bench_words:
       - systemd-run

@@ -6,6 +6,8 @@
     config: "{{ cluster_node_config }}"
     authority: "{{ cluster_node_certs }}/ca.crt"
     ports: "{{ [cluster_port | int, cluster_http_port | int] }}"
+    install_dir: "{{ cluster_install_dir }}"
+    packages: [prometheus*]
   register: cluster_machine
   ignore_unreachable: true
   failed_when: false

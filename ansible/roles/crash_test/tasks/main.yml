@@ -8,12 +8,18 @@
 - name: Make the machines breakable
   when: inventory_hostname in groups['paxosnodes']
   block:
+    - name: Look at the machine
+      paxos_facts:
+        unit: "{{ crash_test_unit }}"
+        packages: [nftables]
+      register: cluster_machine  # noqa: var-naming[no-role-prefix]
+
     - name: Install what cuts networks
-      ansible.builtin.apt:
-        name: nftables
-        install_recommends: false
-      environment:
-        DEBIAN_FRONTEND: noninteractive
+      ansible.builtin.import_role:
+        name: cluster
+        tasks_from: packages
+      vars:
+        cluster_packages: [nftables]
 
     - name: Mend what an earlier test may have left
       ansible.builtin.systemd_service:
@@ -21,6 +27,7 @@
         state: stopped
       register: crash_test_stopped
       failed_when: crash_test_stopped is failed and 'Could not find' not in crash_test_stopped.msg
+      when: cluster_machine.facts.unit.exists
 
     - name: Start an agent that breaks the machine, and mends it when we are gone
       ansible.builtin.command:

@@ -35,7 +35,7 @@
     timeout: 3
   register: paxosnode_now
   failed_when: false
-  when: cluster_machine.facts.unit.pid is not none
+  when: cluster_machine.facts.unit.pid is not none and cluster_machine.facts.unit.release != cluster_home
 
 - name: Check that this version knows it
   ansible.builtin.command:

@@ -21,6 +21,7 @@
       - "{{ cluster_name }}"
       - "{{ paxosnode_id }}"
     creates: "{{ cluster_node_data }}/node.db"
+  when: not cluster_machine.facts.data.has_log
 
 - name: Start the node, and at every boot
   ansible.builtin.systemd_service:
@@ -28,7 +29,9 @@
     enabled: true
     state: started
     no_block: true
-  when: not ansible_check_mode or cluster_machine.facts.unit.exists
+  when:
+    - not ansible_check_mode or cluster_machine.facts.unit.exists
+    - cluster_machine.facts.unit.active != 'active' or cluster_machine.facts.unit.enabled != 'enabled' or deploy_stop_all | default(false) | bool
 
 - name: Let new nodes in, and those that have left out
   when:
@@ -55,5 +58,5 @@
       run_once: true
 
 - name: Wait until it serves
-  ansible.builtin.include_tasks: wait.yml
+  ansible.builtin.import_tasks: wait.yml
   when: not ansible_check_mode

@@ -1,6 +1,6 @@
 ---
 - name: Configure
-  when: prometheus_folder.stat.exists
+  when: not ansible_check_mode or 'prometheus-alertmanager' in cluster_machine.facts.packages
   block:
     - name: Write its certificate
       ansible.builtin.import_tasks: certificate.yml

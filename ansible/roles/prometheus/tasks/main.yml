@@ -1,6 +1,10 @@
 ---
-- name: Install
-  ansible.builtin.import_tasks: install.yml
+- name: Install Prometheus and Alertmanager
+  ansible.builtin.import_role:
+    name: cluster
+    tasks_from: packages
+  vars:
+    cluster_packages: [prometheus, prometheus-alertmanager]
   tags: [install]
 
 - name: Configure

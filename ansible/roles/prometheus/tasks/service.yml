@@ -8,7 +8,7 @@
     enabled: true
     state: started
   loop: [prometheus, prometheus-alertmanager]
-  when: prometheus_folder.stat.exists
+  when: not ansible_check_mode or 'prometheus-alertmanager' in cluster_machine.facts.packages
 
 - name: Start paxos-targets, and at every boot
   ansible.builtin.systemd_service:
