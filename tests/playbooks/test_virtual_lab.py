@@ -337,20 +337,6 @@ def test_a_lost_disk_is_replaced(run: Run) -> None:
 
 
 @pytest.mark.usefixtures("customer")
-def test_the_cluster_grows_and_shrinks_under_load(run: Run) -> None:
-    """The playbook itself judges what clients saw."""
-    before = processes(run)
-    run("./paxoslab", "up", "--nodes", "5", "--data-mb", "300")
-    for members in ("5", "3"):
-        output = run(*playbook("scale", "--skip-tags", "monitoring"), PAXOSLAB_MEMBERS=members)
-        assert "none failed" in output
-        told = run("./paxoslab", "ssh", "node1", "sudo paxosctl --config /etc/paxosnode/cluster.yml members")
-        assert f"{members} members" in told
-    assert processes(run) == before
-    assert "inactive" in run("./paxoslab", "ssh", "node5", "systemctl is-active paxosnode || true")
-
-
-@pytest.mark.usefixtures("customer")
 def test_backups_are_made_and_tried_and_the_oldest_go(run: Run) -> None:
     folder = "/var/backups/paxos-twisted"
     run("./paxoslab", "ssh", "monitor", f"sudo install -D /dev/null {folder}/2001-01-01T000000Z.backup")
@@ -416,6 +402,20 @@ def test_two_people_at_two_machines_one_of_them_redirected(run: Run) -> None:
 def test_the_lab_does_not_touch_other_networks(run: Run) -> None:
     ours = network.traces(Lab.of(SUBNET))
     assert ours and all("79-79" in trace or "79_79" in trace for trace in ours)
+
+
+@pytest.mark.usefixtures("customer")
+def test_the_cluster_grows_and_shrinks_under_load(run: Run) -> None:
+    """The playbook itself judges what clients saw."""
+    before = processes(run)
+    run("./paxoslab", "up", "--nodes", "5", "--data-mb", "300")
+    for members in ("5", "3"):
+        output = run(*playbook("scale", "--skip-tags", "monitoring"), PAXOSLAB_MEMBERS=members)
+        assert "none failed" in output
+        told = run("./paxoslab", "ssh", "node1", "sudo paxosctl --config /etc/paxosnode/cluster.yml members")
+        assert f"{members} members" in told
+    assert processes(run) == before
+    assert "inactive" in run("./paxoslab", "ssh", "node5", "systemctl is-active paxosnode || true")
 
 
 def test_a_new_cluster_begins_with_a_backup(run: Run, tmp_path: Path) -> None:
