@@ -76,7 +76,7 @@ zipimport._compile_source = _compile_once
 """
 """Debian's Python reads it at each start, as its `sitecustomize`."""
 
-RECIPE = 6
+RECIPE = 5
 """Raise it when the steps below change: the old image is then made anew."""
 
 
@@ -137,9 +137,9 @@ def _furnish(root: Path, suite: str, mirror: str, security_mirror: str) -> None:
     for path in (root / "etc/ssh").glob("ssh_host_*"):
         path.unlink()
     shutil.rmtree(root / "var/cache/apt/archives", ignore_errors=True)
+    os.utime(root / "var/lib/apt/lists", (0, 0))  # they are empty, which is not the newest state
     (root / "var/cache/apt/archives/partial").mkdir(parents=True)
     run("chroot", root, "chown", "_apt:root", "/var/cache/apt/archives/partial")
-    run("chroot", root, "apt-get", "update")  # as the installer does
     os.sync()
 
 
