@@ -181,10 +181,8 @@ def owner_dies_early(stage: Stage) -> None:
     open_ones = [where for where in _own(cluster, owner) if where not in evidence(cluster).decided]
     stage.progress(cluster, 30)
     cluster.run_until(lambda: _all_quiet(cluster), cluster.liveness_ms(), "the others agree")
-    stage.check(
-        all(where in evidence(cluster).decided for where in open_ones if where in evidence(cluster).pre_accepts),
-        "whatever the dead owner had left open is decided",
-    )
+    heard = [where for where in open_ones if evidence(cluster).pre_accepts.get(where, {}).keys() - {owner}]
+    stage.check(all(where in evidence(cluster).decided for where in heard), "what others have heard of is decided")
     cluster.finish()
 
 

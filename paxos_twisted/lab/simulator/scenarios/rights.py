@@ -25,14 +25,19 @@ def rights_change(stage: Stage) -> None:
             cluster.operator.change_users(kind, rng.choice(NAMES), tuple(rng.sample(RIGHTS, rng.randrange(3))))
             cluster.scheduler.after(rng.randrange(10, 150), change)
 
+    def refusals() -> int:
+        return list(cluster.model.refused_reasons.values()).count("forbidden")
+
     change()
     mix = dict.fromkeys(Mix.__struct_fields__, 0.0) | {"kill": 2.0, "partition": 1.0, "freeze": 1.0, "members": 0.5}
     Nemesis(cluster, Mix(**mix), cluster.stream("nemesis"), 200, end_ms)
     cluster.run(2500)
+    if not refusals():  # so far chance has left everybody the rights that he needed
+        cluster.operator.change_users("set", "dora", ())
+        cluster.add_clients(1, PIPELINED, name="dora")
+        cluster.run_until(lambda: refusals() > 0, 2 * cluster.liveness_ms(), "a user without rights is refused")
     cluster.finish(2 * cluster.liveness_ms())
-    refused = list(cluster.model.refused_reasons.values()).count("forbidden")
-    stage.check(refused > 0, "somebody has asked for what he has no right to")
-    stage.tell(f"{refused} requests were forbidden, {cluster.answered()} were answered")
+    stage.tell(f"{refusals()} requests were forbidden, {cluster.answered()} were answered")
 
 
 def room_runs_out(stage: Stage) -> None:
