@@ -5,14 +5,13 @@
   paxos_facts:
     unit: "{{ cluster_unit }}"
   register: paxosnode_running
-  when: not paxosnode_restart | default(false) | bool and cluster_machine.facts.unit.deployment != paxosnode_deployment
+  when: not paxosnode_restart | default(false) | bool
 
 - name: Leave alone a node that runs as it should
   ansible.builtin.meta: end_role
   when: >-
     not paxosnode_restart | default(false) | bool
-    and (paxosnode_running is skipped or paxosnode_running.facts.unit.deployment == paxosnode_deployment
-         or ansible_check_mode and not cluster_machine.facts.unit.exists)
+    and (paxosnode_running.facts.unit.deployment == paxosnode_deployment or ansible_check_mode and not cluster_machine.facts.unit.exists)
 
 - name: Wait until all others are ready
   ansible.builtin.uri:

@@ -29,9 +29,7 @@
     enabled: true
     state: started
     no_block: true
-  when:
-    - not ansible_check_mode or cluster_machine.facts.unit.exists
-    - cluster_machine.facts.unit.active != 'active' or cluster_machine.facts.unit.enabled != 'enabled' or deploy_stop_all | default(false) | bool
+  when: not ansible_check_mode or cluster_machine.facts.unit.exists
 
 - name: Let new nodes in, and those that have left out
   when:
