@@ -59,10 +59,10 @@ def build(python: str, machine: str, out: Path, source: Path) -> dict[str, Any]:
         _pip("wheel", "--no-deps", "--wheel-dir", name, source)
         (ours,) = Path(name).glob("*.whl")
         commands = _commands(ours)
-        release = hashlib.sha256(folder.name.encode() + REQUIREMENTS.read_bytes() + ours.read_bytes()).hexdigest()[:12]
-        archive = folder / f"{release}.tar.gz"
         root = Path(name) / "root"
         _install(python, machine, ours, root)
+        release = _name(root)
+        archive = folder / f"{release}.tar.gz"
         _compile(python, root)
         _pack(root, archive)
     for old in folder.glob("*.tar.gz"):
@@ -107,6 +107,15 @@ def _install(python: str, machine: str, ours: Path, root: Path) -> None:
         command.write_text(SHEBANG.sub("#!python\n", command.read_text()))  # install.sh names the machine's
     for origin in packages.glob("*.dist-info/direct_url.json"):  # it names a folder of this machine
         origin.unlink()
+
+
+def _name(root: Path) -> str:
+    """The same packages give the same name, wherever they were installed. What pip has written does not count."""
+    digest = hashlib.sha256()
+    for file in sorted(root.glob("lib/**/*")):
+        if file.is_file() and not (file.parent.suffix == ".dist-info" and file.name in ("RECORD", "REQUESTED")):
+            digest.update(f"{file.relative_to(root)}\0".encode() + hashlib.sha256(file.read_bytes()).digest())
+    return digest.hexdigest()[:12]
 
 
 def _compile(python: str, root: Path) -> None:

@@ -8,8 +8,8 @@ shift 2
 rm -rf "$folder" # an interrupted installation may have left it
 "$python" -m venv --without-pip "$folder"
 tar --extract --file "$folder.tar.gz" --directory "$folder"
+rm "$folder.tar.gz"
 cd "$folder"
-rm ../*.tar.gz
 grep --directories=skip --files-with-matches --line-regexp '#!python' bin/* | xargs sed -i "1s|.*|#!$folder/bin/python|"
 
 # Nodes may not write here. So compile now what the controller could not, and let twistd list its plugins.
