@@ -39,3 +39,4 @@
           {{ inventory_hostname }} is not ready after {{ paxosnode_ready_timeout }} s: {{ paxosnode_readyz.content | default(paxosnode_readyz.msg) | trim }}
           Its log ends with:
           {{ paxosnode_log.stdout | indent(2, first=true) }}
+      when: paxosnode_status is failed # with any_errors_fatal the others come here too
