@@ -4,6 +4,7 @@
 #   ansible-playbook deploy.yml                       the machines of inventories/lab
 #   ansible-playbook deploy.yml --check --diff        what it would change
 #   ansible-playbook deploy.yml --tags monitoring     only Prometheus, Alertmanager, Grafana
+#   ansible-playbook deploy.yml --tags verify         only look whether all works
 #   ansible-playbook deploy.yml -e deploy_stop_all=yes   for changes that all nodes must make at the same time
 #   ansible-playbook deploy.yml -e paxosnode_backup=FILE  a new cluster that begins with this backup
 
@@ -39,6 +40,7 @@
       ansible.builtin.include_role:
         name: cluster
         tasks_from: cleanup
+      when: cluster_release is defined
 
 - name: Configure the clients
   hosts: clients

@@ -114,4 +114,5 @@
         rolling_now: "{{ rolling_nodes | selectattr('role', 'equalto', 'leader') | map(attribute='node') | join(', ') }}"
         rolling_moves: "{{ groups['paxosnodes'] | map('extract', hostvars, ['rolling_led', 'stdout_lines']) | map('length') | sum }}"
         rolling_profile: "{{ cluster_profile | default('default') }}"
+      when: not ansible_check_mode
       run_once: true

@@ -186,6 +186,30 @@ def test_deploy_serves_and_a_second_run_changes_nothing(run: Run) -> None:
     assert {name: row["changed"] for name, row in second.items()} == dict.fromkeys(second, 0)
 
 
+def test_playbooks_can_look_without_touching(run: Run) -> None:
+    before = processes(run)
+    assert "all nodes agree" in run(*playbook("deploy", "--tags", "verify"))
+    run(*playbook("rolling_restart", "--check"))
+    run(*playbook("backup", "--check"))
+    assert processes(run) == before
+
+
+def test_grafana_is_installed_and_started_with_our_settings(run: Run, tmp_path: Path) -> None:
+    """Grafana cannot be downloaded here. A package that has only its unit stands in."""
+    files = {
+        "DEBIAN/control": "Package: grafana\nVersion: 12\nArchitecture: all\nMaintainer: nobody\nDescription: none\n",
+        "lib/systemd/system/grafana-server.service": "[Service]\nExecStart=sleep infinity\n",
+    }
+    for name, text in files.items():
+        (tmp_path / "grafana" / name).parent.mkdir(0o755, parents=True)
+        (tmp_path / "grafana" / name).write_text(text)
+    run("dpkg-deb", "--build", str(tmp_path / "grafana"))
+    how = f"grafana_install_method=file grafana_package_file={tmp_path / 'grafana.deb'}"
+    run(*playbook("deploy", "--tags", "grafana", "--skip-tags", "verify", "-e", how))
+    look = "sudo cat /proc/$(systemctl show --property=MainPID --value grafana-server)/environ"
+    assert "GF_SERVER_HTTP_PORT=3000" in run("./paxoslab", "ssh", "monitor", look)
+
+
 def shown(page: str) -> set[str]:
     """The metrics of a node that have values."""
     return {re.split(r"[ {]", line)[0] for line in page.splitlines() if line and not line.startswith("#")}
@@ -337,6 +361,20 @@ def test_a_lost_disk_is_replaced(run: Run) -> None:
 
 
 @pytest.mark.usefixtures("customer")
+def test_the_cluster_grows_and_shrinks_under_load(run: Run) -> None:
+    """The playbook itself judges what clients saw."""
+    before = processes(run)
+    run("./paxoslab", "up", "--nodes", "5", "--data-mb", "300")
+    for members in ("5", "3"):
+        output = run(*playbook("scale", "--skip-tags", "monitoring"), PAXOSLAB_MEMBERS=members)
+        assert "none failed" in output
+        told = run("./paxoslab", "ssh", "node1", "sudo paxosctl --config /etc/paxosnode/cluster.yml members")
+        assert f"{members} members" in told
+    assert processes(run) == before
+    assert "inactive" in run("./paxoslab", "ssh", "node5", "systemctl is-active paxosnode || true")
+
+
+@pytest.mark.usefixtures("customer")
 def test_backups_are_made_and_tried_and_the_oldest_go(run: Run) -> None:
     folder = "/var/backups/paxos-twisted"
     run("./paxoslab", "ssh", "monitor", f"sudo install -D /dev/null {folder}/2001-01-01T000000Z.backup")
@@ -402,20 +440,6 @@ def test_two_people_at_two_machines_one_of_them_redirected(run: Run) -> None:
 def test_the_lab_does_not_touch_other_networks(run: Run) -> None:
     ours = network.traces(Lab.of(SUBNET))
     assert ours and all("79-79" in trace or "79_79" in trace for trace in ours)
-
-
-@pytest.mark.usefixtures("customer")
-def test_the_cluster_grows_and_shrinks_under_load(run: Run) -> None:
-    """The playbook itself judges what clients saw."""
-    before = processes(run)
-    run("./paxoslab", "up", "--nodes", "5", "--data-mb", "300")
-    for members in ("5", "3"):
-        output = run(*playbook("scale", "--skip-tags", "monitoring"), PAXOSLAB_MEMBERS=members)
-        assert "none failed" in output
-        told = run("./paxoslab", "ssh", "node1", "sudo paxosctl --config /etc/paxosnode/cluster.yml members")
-        assert f"{members} members" in told
-    assert processes(run) == before
-    assert "inactive" in run("./paxoslab", "ssh", "node5", "systemctl is-active paxosnode || true")
 
 
 def test_a_new_cluster_begins_with_a_backup(run: Run, tmp_path: Path) -> None:

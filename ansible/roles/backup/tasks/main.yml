@@ -15,6 +15,7 @@
     enabled: true
     state: started
     daemon_reload: true
+  when: not ansible_check_mode
 
 - name: Begin a load
   ansible.builtin.include_role:

@@ -5,6 +5,7 @@
     argv: [/usr/local/bin/paxosctl, --config, "{{ cluster_client_config }}", --output, json, verify, --wait, 2s]
   register: cluster_compared
   changed_when: false
+  check_mode: false
   failed_when: >-
     cluster_compared.rc not in [0, 4]
     or (cluster_compared.stdout | from_json).nodes.values() | map(attribute='ready', default=false) is not all
