@@ -3,7 +3,7 @@
 #
 #   ansible-playbook deploy.yml                       the machines of inventories/lab
 #   ansible-playbook deploy.yml --check --diff        what it would change
-#   ansible-playbook deploy.yml --tags monitoring     only Prometheus, Alertmanager, Grafana
+#   ansible-playbook deploy.yml --tags monitoring     only Prometheus, Alertmanager, Grafana; or: grafana, nodes, clients
 #   ansible-playbook deploy.yml --tags verify         only look whether all works
 #   ansible-playbook deploy.yml -e deploy_stop_all=yes   for changes that all nodes must make at the same time
 #   ansible-playbook deploy.yml -e paxosnode_backup=FILE  a new cluster that begins with this backup
@@ -17,7 +17,7 @@
   become: true
   serial: 1
   max_fail_percentage: 0
-  tags: [nodes, service]
+  tags: [nodes]
   tasks:
     - name: Restart the node
       ansible.builtin.include_role:

@@ -44,7 +44,7 @@
   gather_facts: false
   become: true
   any_errors_fatal: true
-  tags: [nodes, clients, install]
+  tags: [nodes, clients]
   tasks:
     - name: Build the release
       ansible.builtin.include_role:
@@ -86,7 +86,7 @@
   gather_facts: false
   become: true
   any_errors_fatal: true
-  tags: [nodes, clients, install]
+  tags: [nodes, clients]
   tasks:
     - name: Use the commands of the release
       ansible.builtin.include_role:
@@ -98,7 +98,7 @@
   gather_facts: false
   become: true
   any_errors_fatal: true
-  tags: [nodes, service]
+  tags: [nodes]
   tasks:
     - name: Start the node
       ansible.builtin.include_role:

@@ -155,6 +155,15 @@ def test_an_unknown_scenario_is_told_with_those_there_are() -> None:
     assert "There is no scenario leader-kiled. There are one-client," in output
 
 
+def test_deploy_names_all_its_tags() -> None:
+    """A tag that nobody is told of is never tried, and fails for the first who finds it."""
+    texts = [
+        path.read_text() for path in (ANSIBLE / "deploy.yml", ANSIBLE / "prepare.yml", *ANSIBLE.glob("roles/**/*.yml"))
+    ]
+    tags = {tag for text in texts for line in re.findall(r" tags: \[(.*)\]", text) for tag in line.split(", ")}
+    assert tags - set(re.findall(r"\w+", " ".join(re.findall(r"--tags .*", texts[0])))) == {"always"}
+
+
 def test_a_release_that_the_nodes_refuse_does_not_replace_the_commands() -> None:
     """After `members upgrade` those of the older version can make no backup."""
     plays = [yaml.safe_dump(play) for play in read(ANSIBLE / "prepare.yml")]

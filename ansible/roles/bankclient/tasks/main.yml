@@ -6,7 +6,6 @@
   vars:
     cluster_files: "{{ bankclient_folders + bankclient_certificate + bankclient_settings }}"
   when: not ansible_check_mode or cluster_release.release in cluster_machine.facts.programs.complete
-  tags: [configure]
 
 - name: Ask something harmless
   ansible.builtin.command:

@@ -8,7 +8,6 @@
         tasks_from: packages
       vars:
         cluster_packages: [prometheus-node-exporter]
-      tags: [install]
 
     - name: Write its arguments
       ansible.builtin.import_role:
@@ -21,7 +20,6 @@
               # Written by ansible/deploy.yml.
               ARGS="--web.listen-address={{ ansible_host }}:{{ node_exporter_port }}"
             notify: Restart node-exporter
-      tags: [configure]
 
     - name: Start it, and at every boot
       ansible.builtin.systemd_service:
@@ -29,4 +27,3 @@
         enabled: true
         state: started
       when: not ansible_check_mode
-      tags: [configure]

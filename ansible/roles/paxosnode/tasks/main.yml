@@ -7,11 +7,9 @@
     shell: /usr/sbin/nologin
     home: /var/lib/paxosnode
     create_home: false
-  tags: [install]
 
 - name: Preflight
   ansible.builtin.import_tasks: preflight.yml
-  tags: [preflight]
 
 - name: Write its certificate, its configuration and its unit
   ansible.builtin.import_role:
@@ -20,8 +18,6 @@
   vars:
     cluster_files: "{{ paxosnode_folders + paxosnode_certificate + paxosnode_settings }}"
   when: not ansible_check_mode or cluster_machine.facts.unit.exists
-  tags: [configure]
 
 - name: Reload systemd if its unit has changed
   ansible.builtin.meta: flush_handlers
-  tags: [configure]

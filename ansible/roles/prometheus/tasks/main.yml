@@ -5,15 +5,12 @@
     tasks_from: packages
   vars:
     cluster_packages: [prometheus, prometheus-alertmanager]
-  tags: [install]
 
 - name: Configure
   ansible.builtin.import_tasks: configure.yml
-  tags: [configure]
 
 - name: Service
   ansible.builtin.import_tasks: service.yml
-  tags: [service]
 
 - name: Verify
   ansible.builtin.import_tasks: verify.yml
