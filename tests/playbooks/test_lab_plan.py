@@ -19,7 +19,8 @@ def test_three_nodes_and_a_monitor() -> None:
     assert lab.gateway == "10.77.0.254"
 
 
-def test_the_inventory_has_all_machines_of_the_lab() -> None:
+def test_the_inventory_has_all_machines_of_the_lab(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("PAXOSLAB_MEMBERS", raising=False)
     lab = Lab.of("10.77.0.0/24", 5)
     found = load(ANSIBLE / "inventories" / "virtual" / "hosts.py").inventory(lab)
     hosts = found["_meta"]["hostvars"]
