@@ -50,7 +50,7 @@ def run(*words: str, code: int) -> str:
     environ = {**os.environ, "ANSIBLE_NOCOLOR": "1", "NO_COLOR": "1", "PYTHONWARNINGS": ""}
     environ["PATH"] = f"{Path(words[0]).parent}{os.pathsep}{os.environ.get('PATH', '')}"
     done = subprocess.run(
-        words,
+        ["nice", *words],  # the virtual machines, which work meanwhile, take longer
         cwd=ANSIBLE,
         env=environ,
         stdin=subprocess.DEVNULL,

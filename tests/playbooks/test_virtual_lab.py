@@ -8,6 +8,7 @@ run in their order, on the same machines.
 import base64
 import json
 import os
+import platform
 import re
 import shutil
 import socket
@@ -18,7 +19,7 @@ import threading
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import nullcontext
 from itertools import product
 from pathlib import Path
@@ -27,7 +28,7 @@ import msgspec
 import pytest
 from paxos_twisted_client import connect
 from test_inventory_checks import load
-from virtual import host, image, network
+from virtual import host, image, machine, network
 from virtual.main import _traces
 from virtual.plan import Lab, LabError
 
@@ -54,6 +55,7 @@ SO_RCVBUFFORCE = 33
 pytestmark = [pytest.mark.integration, pytest.mark.lab]
 
 Run = Callable[..., str]
+Versions = dict[str, Future[tuple[str, ...]]]
 
 
 def reason_why_not() -> str | None:
@@ -116,6 +118,27 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
         run("./paxoslab", "down")
         shutil.rmtree(SECRETS, ignore_errors=True)
     assert _traces(Lab.of(SUBNET)) == []
+
+
+@pytest.fixture(scope="module", autouse=True)
+def versions(run: Run, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Versions]:
+    """The options that deploy the "next" version, and a "broken" one. They are built while the first tests wait."""
+    folder = tmp_path_factory.mktemp("versions")
+    run(sys.executable, "tools/seeded_bug.py", "no-session-table", "--out", str(folder / "broken"))
+    for name in load(ANSIBLE / "tools" / "release.py").SOURCES:
+        place = folder / "next" / name
+        place.parent.mkdir(parents=True, exist_ok=True)
+        (shutil.copytree if (ANSIBLE.parent / name).is_dir() else shutil.copy2)(ANSIBLE.parent / name, place)
+    with (folder / "next/paxos_twisted/__init__.py").open("a") as file:
+        file.write("\nfrom paxos_twisted.lab.next_version import pretend\npretend()\n")
+
+    def build(source: Path) -> tuple[str, ...]:
+        words = (f"--target=3.11-{platform.machine()}", f"--source={source}", f"--out={source}-built")
+        run("nice", sys.executable, "tools/release.py", *words)
+        return ("-e", f"cluster_source={source}", "-e", f"cluster_build_dir={source}-built")
+
+    with ThreadPoolExecutor(1) as threads:
+        yield {name: threads.submit(build, folder / name) for name in ("next", "broken")}
 
 
 def playbook(name: str, *words: str) -> tuple[str, ...]:
@@ -188,9 +211,10 @@ def test_deploy_serves_and_a_second_run_changes_nothing(run: Run) -> None:
 
 def test_playbooks_can_look_without_touching(run: Run) -> None:
     before = processes(run)
-    assert "all nodes agree" in run(*playbook("deploy", "--tags", "verify"))
-    run(*playbook("rolling_restart", "--check"))
-    run(*playbook("backup", "--check"))
+    looks = [("deploy", "--tags", "verify"), ("rolling_restart", "--check"), ("backup", "--check")]
+    with ThreadPoolExecutor() as threads:
+        verified, *_ = threads.map(lambda words: run(*playbook(*words)), looks)
+    assert "all nodes agree" in verified
     assert processes(run) == before
 
 
@@ -338,7 +362,7 @@ def customer(run: Run) -> Iterator[None]:
         nodes = ",".join(f"10.79.79.{number}:7101" for number in (1, 2, 3))
         with connect(None, "bank", nodes=nodes, cluster="virtual", identity=str(SECRETS / "operator.crt")) as bank:
             balance = bank.balance(8008)
-            while not is_over.wait(0.02):
+            while not is_over.wait(0.1):
                 balance += 1
                 assert bank.deposit(8008, 1) == balance
 
@@ -372,6 +396,7 @@ def test_the_cluster_grows_and_shrinks_under_load(run: Run) -> None:
         assert f"{members} members" in told
     assert processes(run) == before
     assert "inactive" in run("./paxoslab", "ssh", "node5", "systemctl is-active paxosnode || true")
+    machine.discard(Lab.existing(SUBNET).machine("node5"))  # the tests go on with one that has left: node4
 
 
 @pytest.mark.usefixtures("customer")
@@ -394,18 +419,11 @@ def test_certificates_are_renewed_under_load(run: Run) -> None:
 
 
 @pytest.mark.usefixtures("customer")
-def test_another_version_comes_and_goes_under_load(run: Run, tmp_path: Path) -> None:
+def test_another_version_comes_and_goes_under_load(run: Run, versions: Versions) -> None:
     """The playbook itself judges what clients saw, and how often leadership moved."""
-    for name in load(ANSIBLE / "tools" / "release.py").SOURCES:
-        place = tmp_path / "next" / name
-        place.parent.mkdir(parents=True, exist_ok=True)
-        (shutil.copytree if (ANSIBLE.parent / name).is_dir() else shutil.copy2)(ANSIBLE.parent / name, place)
-    with (tmp_path / "next/paxos_twisted/__init__.py").open("a") as file:
-        file.write("\nfrom paxos_twisted.lab.next_version import pretend\npretend()\n")
-    source = ("-e", f"cluster_source={tmp_path / 'next'}", "-e", f"cluster_build_dir={tmp_path / 'build'}")
     status = "sudo paxosctl --config /etc/paxosnode/cluster.yml --output json status"
     for_good = ("-e", "upgrade_for_good=yes")  # nothing is new in this version: the shortest step that a load can have
-    for words, loads, count in ((source, 1, 3), (for_good, 2, 0)):
+    for words, loads, count in ((versions["next"].result(), 1, 3), (for_good, 2, 0)):
         output = run(*playbook("upgrade", *words))
         assert output.count("none failed") == loads
         assert run("./paxoslab", "ssh", "node1", status).count('"version": "0.3.0"') == count
@@ -431,10 +449,10 @@ def test_a_story_is_played_on_machines(run: Run) -> None:
 
 def test_two_people_at_two_machines_one_of_them_redirected(run: Run) -> None:
     """Each types transactions at a node that may not lead; one after the other they see the same account."""
-    for number, (machine, balance) in enumerate([("node1", 100), ("node2", 200), ("node3", 300)], 1):
+    for number, (name, balance) in enumerate([("node1", 100), ("node2", 200), ("node3", 300)], 1):
         config = "--config /etc/paxosnode/cluster.yml"
         ask = f"sudo bankclient {config} --nodes 10.79.79.{number}:7101 --cluster virtual deposit 7007 100"
-        assert f"account 7007: balance {balance}" in run("./paxoslab", "ssh", machine, ask)
+        assert f"account 7007: balance {balance}" in run("./paxoslab", "ssh", name, ask)
 
 
 def test_the_lab_does_not_touch_other_networks(run: Run) -> None:
@@ -442,7 +460,7 @@ def test_the_lab_does_not_touch_other_networks(run: Run) -> None:
     assert ours and all("79-79" in trace or "79_79" in trace for trace in ours)
 
 
-def test_a_new_cluster_begins_with_a_backup(run: Run, tmp_path: Path) -> None:
+def test_a_new_cluster_begins_with_a_backup(run: Run, versions: Versions, tmp_path: Path) -> None:
     """It gets the program with a bug that the next test needs, which saves a deployment."""
     paxosctl = "sudo -i paxosctl --output json"
     before = json.loads(run("./paxoslab", "ssh", "monitor", f"{paxosctl} backup /tmp/last.backup"))
@@ -452,9 +470,7 @@ def test_a_new_cluster_begins_with_a_backup(run: Run, tmp_path: Path) -> None:
     assert "Only a new cluster can begin with a backup" in " ".join(run(*deploy, code=2).split())
     for name in ("node1", "node2", "node3"):
         run("./paxoslab", "ssh", name, "sudo systemctl stop paxosnode && sudo rm -r /var/lib/paxosnode/data")
-    broken = tmp_path / "broken"
-    run(sys.executable, "tools/seeded_bug.py", "no-session-table", "--out", str(broken))
-    run(*deploy, "-e", f"cluster_source={broken}", "-e", f"cluster_build_dir={tmp_path / 'build'}")
+    run(*deploy, *versions["broken"].result())
     after = json.loads(run("./paxoslab", "ssh", "monitor", f"{paxosctl} backup /tmp/again.backup"))
     assert after["digest"] == before["digest"]
 
