@@ -3,8 +3,8 @@
 #
 #   ansible-playbook deploy.yml                       the machines of inventories/lab
 #   ansible-playbook deploy.yml --check --diff        what it would change
-#   ansible-playbook deploy.yml --tags monitoring     only Prometheus, Alertmanager, Grafana; or: grafana, nodes, clients
-#   ansible-playbook deploy.yml --tags verify         only look whether all works
+#   ansible-playbook deploy.yml --tags monitoring     only Prometheus and all around it; or: grafana, nodes, clients
+#   ansible-playbook deploy.yml --tags verify         look whether all works, and change no machine
 #   ansible-playbook deploy.yml -e deploy_stop_all=yes   for changes that all nodes must make at the same time
 #   ansible-playbook deploy.yml -e paxosnode_backup=FILE  a new cluster that begins with this backup
 

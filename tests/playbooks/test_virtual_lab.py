@@ -139,6 +139,7 @@ def versions(run: Run, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ver
 
     with ThreadPoolExecutor(1) as threads:
         yield {name: threads.submit(build, folder / name) for name in ("next", "broken")}
+        threads.shutdown(cancel_futures=True)
 
 
 def playbook(name: str, *words: str) -> tuple[str, ...]:
@@ -209,29 +210,44 @@ def test_deploy_serves_and_a_second_run_changes_nothing(run: Run) -> None:
     assert {name: row["changed"] for name, row in second.items()} == dict.fromkeys(second, 0)
 
 
-def test_playbooks_can_look_without_touching(run: Run) -> None:
-    before = processes(run)
-    looks = [("deploy", "--tags", "verify"), ("rolling_restart", "--check"), ("backup", "--check")]
-    with ThreadPoolExecutor() as threads:
-        verified, *_ = threads.map(lambda words: run(*playbook(*words)), looks)
-    assert "all nodes agree" in verified
-    assert processes(run) == before
+GRAFANA = """\
+#!/usr/bin/python3
+import glob, json, os, wsgiref.simple_server
+
+def answer(request, begin):
+    begin("200 OK", [("Content-Type", "application/json")])
+    return [json.dumps(glob.glob("/etc/grafana/paxos/**/*.json", recursive=True)).encode()]
+
+wsgiref.simple_server.make_server("", int(os.environ["GF_SERVER_HTTP_PORT"]), answer).serve_forever()
+"""
+"""Grafana cannot be downloaded here. This stands in: it lists its dashboards, on the port that its settings name."""
 
 
 def test_grafana_is_installed_and_started_with_our_settings(run: Run, tmp_path: Path) -> None:
-    """Grafana cannot be downloaded here. A package that has only its unit stands in."""
     files = {
         "DEBIAN/control": "Package: grafana\nVersion: 12\nArchitecture: all\nMaintainer: nobody\nDescription: none\n",
-        "lib/systemd/system/grafana-server.service": "[Service]\nExecStart=sleep infinity\n",
+        "lib/systemd/system/grafana-server.service": "[Service]\nExecStart=/usr/sbin/grafana-server\n",
+        "usr/sbin/grafana-server": GRAFANA,
     }
     for name, text in files.items():
         (tmp_path / "grafana" / name).parent.mkdir(0o755, parents=True)
         (tmp_path / "grafana" / name).write_text(text)
+    (tmp_path / "grafana/usr/sbin/grafana-server").chmod(0o755)
     run("dpkg-deb", "--build", str(tmp_path / "grafana"))
+    run("./paxoslab", "ssh", "monitor", "sudo touch /etc/grafana/paxos/dropped.json")
     how = f"grafana_install_method=file grafana_package_file={tmp_path / 'grafana.deb'}"
-    run(*playbook("deploy", "--tags", "grafana", "--skip-tags", "verify", "-e", how))
-    look = "sudo cat /proc/$(systemctl show --property=MainPID --value grafana-server)/environ"
-    assert "GF_SERVER_HTTP_PORT=3000" in run("./paxoslab", "ssh", "monitor", look)
+    assert "Check that it has our dashboards" in run(*playbook("deploy", "--tags", "grafana", "-e", how))
+    assert "dropped.json" not in run("./paxoslab", "ssh", "monitor", "sudo ls /etc/grafana/paxos")
+
+
+def test_playbooks_can_look_without_touching(run: Run) -> None:
+    before = processes(run)
+    verify = ("deploy", "--tags", "verify", "-e", "grafana_install_method=existing")
+    looks = [verify, ("rolling_restart", "--check"), ("backup", "--check")]
+    with ThreadPoolExecutor() as threads:
+        verified, *_ = threads.map(lambda words: run(*playbook(*words)), looks)
+    assert "all nodes agree" in verified
+    assert processes(run) == before
 
 
 def shown(page: str) -> set[str]:

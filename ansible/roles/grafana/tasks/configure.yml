@@ -7,6 +7,7 @@
   register: grafana_ours
   become: false
   delegate_to: localhost
+  tags: [verify]
 
 - name: Configure
   when: not ansible_check_mode or grafana_server.stat.exists

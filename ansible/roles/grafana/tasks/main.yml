@@ -7,7 +7,7 @@
     update_cache: true
     cache_valid_time: 86400
   changed_when: false
-  when: grafana_install_method in ['repo', 'file']
+  when: grafana_install_method == 'repo' or grafana_install_method == 'file' and not grafana_server.stat.exists
 
 - name: Install
   ansible.builtin.include_tasks: install-{{ grafana_install_method }}.yml

@@ -17,7 +17,7 @@
         url: http://127.0.0.1:{{ grafana_port }}/api/search?type=dash-db
         return_content: true
       register: grafana_search
-      until: grafana_search.json | default([]) | length >= grafana_found.files | length
+      until: grafana_search.json | default([]) | length >= grafana_names | length
       retries: 30
       delay: 1
       when: grafana_anonymous
