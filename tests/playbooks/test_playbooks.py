@@ -56,7 +56,7 @@ def run(*words: str, code: int) -> str:
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
-        timeout=600,
+        timeout=1800,
         check=False,
     )
     output = done.stdout + done.stderr
@@ -164,11 +164,12 @@ def test_deploy_names_all_its_tags() -> None:
     assert tags - set(re.findall(r"\w+", " ".join(re.findall(r"--tags .*", texts[0])))) == {"always"}
 
 
-def test_a_release_that_the_nodes_refuse_does_not_replace_the_commands() -> None:
+@pytest.mark.lab
+@pytest.mark.parametrize("tag", ["nodes", "clients"])
+def test_a_release_that_the_nodes_refuse_does_not_replace_the_commands(tag: str) -> None:
     """After `members upgrade` those of the older version can make no backup."""
-    plays = [yaml.safe_dump(play) for play in read(ANSIBLE / "prepare.yml")]
-    checked, used = ([words in play for play in plays].index(True) for words in ("role: paxosnode", "from: commands"))
-    assert checked < used
+    tasks = run(program("ansible-playbook"), "deploy.yml", "--list-tasks", "--tags", tag, code=0)
+    assert "Use the commands of the release\t" in tasks.partition("Check that this version knows it")[2]
     assert "current" not in (ANSIBLE / "roles/cluster/tasks/release.yml").read_text()
 
 

@@ -10,6 +10,7 @@
 
 - name: Preflight
   ansible.builtin.import_tasks: preflight.yml
+  tags: [clients] # it comes before the commands of a release are used
 
 - name: Write its certificate, its configuration and its unit
   ansible.builtin.import_role:
