@@ -68,7 +68,7 @@ test: lint ## lint, types, unit, integration and simulation tests (10 minutes)
 test-long: $(READY) ## the long tests: all mutants, more seeds, soaks of real processes (4 minutes)
 	@$(PYTEST) -m long
 
-test-lab: $(VENV)/.lab ## check the playbooks, and run them on virtual machines if root and packages are there (10 minutes)
+test-lab: $(VENV)/.lab ## check the playbooks, and run them on virtual machines if root and packages are there (9 to 12 minutes)
 	@$(BIN)/pytest -n 2 --dist loadfile --durations 10 tests/playbooks
 
 test-pages: $(VENV)/.lab ## type what the pages say about machines, on virtual ones (13 minutes)
