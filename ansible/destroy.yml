@@ -13,19 +13,24 @@
         that: confirm | default('no') | string | lower in ['yes', 'true']
         quiet: true
         fail_msg: >-
-          This removes the cluster with all its data from {{ groups['all'] | join(', ') }}. Nothing was touched. If you mean
+          This removes the cluster with all its data from {{ ansible_play_hosts_all | join(', ') }}. Nothing was touched. If you mean
           it, say -e confirm=yes.
       run_once: true
 
-- name: Remove the nodes
-  hosts: paxosnodes
+- name: Remove the nodes, also those that have left
+  hosts: all
   gather_facts: false
   become: true
   tasks:
     - name: Look at the machine
       paxos_facts:
         data_dir: /var/lib/paxosnode
+        config: /etc/paxosnode/cluster.yml
       register: destroy_machine
+
+    - name: Leave alone a machine that was never a node of this cluster
+      ansible.builtin.meta: end_host
+      when: inventory_hostname not in groups['paxosnodes'] and destroy_machine.facts | cluster_of != cluster_name | default('lab') | string
 
     - name: Stop the node
       ansible.builtin.systemd_service:
@@ -78,10 +83,23 @@
         state: stopped
       loop: "{{ destroy_units.files | map(attribute='path') | map('basename') }}"
 
-    - name: Remove them
+    - name: Look for the releases
+      ansible.builtin.find:
+        paths: "{{ destroy_programs }}"
+        file_type: any
+        patterns: ['([0-9a-f]{12}(\.tar\.gz)?|current)$']
+        use_regex: true
+      register: destroy_releases
+
+    - name: Remove the releases, and their folder if nothing else is in it
+      paxos_files:
+        absent: >-
+          {{ destroy_releases.files | map(attribute='path')
+             + ([destroy_programs] if destroy_releases.matched == destroy_releases.examined > 0 and destroy_programs is search('paxos') else []) }}
+
+    - name: Remove the settings and the backups' units
       paxos_files:
         absent:
-          - "{{ destroy_programs }}"
           - /etc/paxos-twisted
           - /etc/profile.d/paxos-twisted.sh
           - /etc/systemd/system/paxos-backup.service
@@ -103,16 +121,21 @@
   gather_facts: false
   become: true
   tasks:
+    - name: Look for our rules and targets
+      ansible.builtin.find:
+        paths: [/etc/prometheus/certs, /etc/prometheus/rules, /etc/prometheus/targets]
+        patterns: [ca.crt, prometheus.crt, prometheus.key, paxos-*.yml, paxosnode.yml, machine.yml, alertmanager.yml]
+      register: destroy_watching
+      when: inventory_hostname in groups['monitoring']
+
     - name: Remove our files
       paxos_files:
-        absent:
-          - /etc/prometheus/certs
-          - /etc/prometheus/rules
-          - /etc/prometheus/targets
-          - /etc/grafana/paxos
-          - /etc/grafana/provisioning/datasources/paxos.yml
-          - /etc/grafana/provisioning/dashboards/paxos.yml
-          - /etc/systemd/system/grafana-server.service.d/paxos.conf
+        absent: >-
+          {{ destroy_watching.files | map(attribute='path') + ['/etc/systemd/system/grafana-server.service.d/paxos.conf']
+             + [grafana_folder | default('/etc/grafana')] | product(destroy_dashboards) | map('path_join') }}
+      vars:
+        destroy_dashboards: [paxos, provisioning/datasources/paxos.yml, provisioning/dashboards/paxos.yml]
+      when: inventory_hostname in groups['monitoring']
 
     - name: Remove the packages
       ansible.builtin.apt:
@@ -130,4 +153,5 @@
       ansible.builtin.include_role:
         name: cluster
         tasks_from: forget
+      when: groups['paxosnodes'] is subset(ansible_play_hosts_all) # else, with --limit, the other nodes need them
       run_once: true

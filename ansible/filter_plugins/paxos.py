@@ -201,6 +201,11 @@ def start_problems(
     return problems
 
 
+def cluster_of(facts: Mapping[str, Any]) -> str:
+    """The name of the cluster that a machine is or was a node of; else empty."""
+    return str(_yaml(facts["config"]).get("cluster", ""))
+
+
 def unreachable_reason(text: str) -> str:
     """What ssh meant, as a sentence."""
     return _reason(text)
@@ -408,5 +413,6 @@ class FilterModule:
             "change_problems": change_problems,
             "start_problems": start_problems,
             "changes_members": changes_members,
+            "cluster_of": cluster_of,
             "unreachable_reason": unreachable_reason,
         }

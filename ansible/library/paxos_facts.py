@@ -132,7 +132,8 @@ def output(*words):
 
 def programs(folder):
     """The releases in a folder, the oldest first; which of them are complete; and which one the commands use."""
-    paths = [os.path.join(folder, name) for name in os.listdir(folder)] if os.path.isdir(folder) else []
+    names = os.listdir(folder) if os.path.isdir(folder) else []
+    paths = [os.path.join(folder, name) for name in names if re.fullmatch("[0-9a-f]{12}", name)]  # others are not ours
     paths = sorted((path for path in paths if os.path.isdir(path) and not os.path.islink(path)), key=os.path.getmtime)
     current = os.path.join(folder, "current")
     return {

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 import yaml
 from paxos_twisted_client.form import Form
+from test_inventory_checks import load
 
 from paxos_twisted.apps.auction.words import AuctionSide
 from paxos_twisted.apps.bank.words import BankSide
@@ -183,3 +184,14 @@ def test_the_timer_deletes_only_its_own_backups(tmp_path: Path) -> None:
     left = {path.name for path in tmp_path.iterdir()}
     assert others < left
     assert [name[:4] > "2001" for name in left - others] == [True]
+    assert subprocess.run(["sh", "-c", paxosctl + script, "paxos-backup", tmp_path, "0"], check=False).returncode == 2
+    assert {path.name for path in tmp_path.iterdir()} == left
+
+
+@pytest.mark.lab
+def test_other_peoples_folders_are_no_releases(tmp_path: Path) -> None:
+    """Old releases are deleted, and cluster_install_dir may be /opt."""
+    program("ansible-playbook")
+    for name in ("0123456789ab", "containerd"):
+        (tmp_path / name).mkdir()
+    assert load(ANSIBLE / "library/paxos_facts.py").programs(str(tmp_path))["releases"] == ["0123456789ab"]

@@ -499,9 +499,13 @@ def test_a_program_with_a_bug_is_found_out(run: Run, tmp_path: Path) -> None:
     assert "A property was violated" in output
 
 
-def test_destroy_leaves_nothing_of_ours(run: Run) -> None:
+def test_destroy_leaves_nothing_of_ours_and_takes_nothing_of_others(run: Run) -> None:
+    theirs = ["/etc/prometheus/rules/theirs.yml", "/opt/paxos-twisted/theirs"]
+    run("./paxoslab", "ssh", "monitor", f"sudo touch {' '.join(theirs)}")
     run(*playbook("destroy", "-e", "confirm=yes"))
-    places = "/opt/paxos-twisted /etc/paxos* /var/lib/paxosnode/data /usr/local/bin/* /usr/local/lib/paxos*"
-    look = f"ls -d {places} 2>/dev/null"
-    for name in ("node1", "monitor"):
-        assert run("./paxoslab", "ssh", name, f"{look}; systemctl is-active paxosnode || true").strip() == "inactive"
+    places = "/opt/paxos-twisted/* /etc/paxos* /var/lib/paxosnode/data /usr/local/bin/* /usr/local/lib/paxos*"
+    look = f"sudo sh -c 'ls -d {places} /etc/prometheus/*/* /etc/grafana/paxos 2>/dev/null' | grep -v '/console\\|_templates'"
+    for name, left in ("node1", []), ("node4", []), ("monitor", theirs):
+        said = run("./paxoslab", "ssh", name, f"{look}; systemctl is-active paxosnode || true")
+        assert said.split() == [*left, "inactive"]
+    assert not SECRETS.exists()
