@@ -12,8 +12,6 @@
       ansible.builtin.include_role:
         name: cluster
         tasks_from: inventory
-      # scale.yml has done it, and knows more by now than an inventory may say.
-      when: hostvars[(groups['clients'] | default(groups['all'], true))[0]].cluster_auction is not defined
 
 # Without any_errors_fatal: a machine that cannot be reached is to be told in a sentence, together with all others.
 - name: Check the machines
@@ -56,6 +54,16 @@
         name: cluster
         tasks_from: release
 
+- name: Configure the nodes
+  hosts: paxosnodes
+  gather_facts: false
+  become: true
+  any_errors_fatal: true
+  tags: [nodes]
+  roles:
+    - role: paxosnode
+
+# Not before they have accepted the release and their settings: they could not be started again.
 - name: Stop all nodes, if they were told to
   hosts: paxosnodes
   gather_facts: false
@@ -70,15 +78,6 @@
       when:
         - deploy_stop_all | default(false) | bool
         - cluster_machine.facts.unit.exists
-
-- name: Configure the nodes
-  hosts: paxosnodes
-  gather_facts: false
-  become: true
-  any_errors_fatal: true
-  tags: [nodes]
-  roles:
-    - role: paxosnode
 
 # Not before the nodes have accepted the release: one that is too old for the cluster could not even make a backup.
 - name: Use the commands of the release

@@ -5,10 +5,16 @@
 #
 #   ansible-playbook replace.yml -e replace_node=node2
 
-- name: Check which node is meant
-  hosts: paxosnodes
+- name: Check the inventory and the machines
+  hosts: all
   gather_facts: false
+  become: true
   tasks:
+    - name: Check the inventory
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: inventory
+
     - name: Check which node is meant
       ansible.builtin.assert:
         that: replace_node | default('') in groups['paxosnodes']
@@ -16,30 +22,58 @@
         fail_msg: "Say which node to replace, such as -e replace_node={{ groups['paxosnodes'] | first }}. Nothing was touched."
       run_once: true
 
-    - name: Let it begin anew
-      ansible.builtin.set_fact:
-        paxosnode_first_start: ["{{ replace_node }}"]
+    - name: Check the machines
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: machines
+
+- name: Check the cluster
+  hosts: paxosnodes
+  gather_facts: false
+  become: true
+  any_errors_fatal: true
+  tasks:
+    - name: Check the cluster
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: nodes
+        public: true
+
+    - name: Ask whether the node serves
+      ansible.builtin.uri:
+        url: http://{{ cluster_nodes_known | selectattr('host', 'equalto', inventory_hostname) | map(attribute='http') | first }}/readyz
+      register: replace_ready
+      failed_when: false
+      check_mode: false
+
+    - name: Check that the others can go on
+      ansible.builtin.assert:
+        that: replace_others | int > groups['paxosnodes'] | length // 2
+        quiet: true
+        fail_msg: >-
+          Without {{ replace_node }}, {{ replace_others }} of {{ groups['paxosnodes'] | length }} nodes serve. A majority must, to let a
+          new node in. Nothing was touched. Start the others, or see "When most nodes are lost" in docs/running.md.
+      vars:
+        replace_others: >-
+          {{ groups['paxosnodes'] | reject('equalto', replace_node) | map('extract', hostvars, ['replace_ready', 'status'])
+             | select('equalto', 200) | length }}
+      run_once: true
 
 - name: Put its old data aside
   hosts: "{{ replace_node | default([]) }}"
   gather_facts: false
   become: true
   tasks:
-    - name: Look at the machine
-      paxos_facts:
-        data_dir: /var/lib/paxosnode/data
-      register: replace_machine
-
     - name: Stop the node
       ansible.builtin.systemd_service:
         name: paxosnode.service
         state: stopped
-      when: replace_machine.facts.unit.exists
+      when: cluster_machine.facts.unit.exists
 
     - name: Put its old data aside
       ansible.builtin.shell: mv /var/lib/paxosnode/data "/var/lib/paxosnode/data-until-$(date +%Y%m%d-%H%M%S)"
       changed_when: true
-      when: replace_machine.facts.data.has_log
+      when: cluster_machine.facts.data.has_log
 
 - name: Let it in
   ansible.builtin.import_playbook: scale.yml

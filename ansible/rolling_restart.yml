@@ -13,8 +13,6 @@
       ansible.builtin.include_role:
         name: cluster
         tasks_from: inventory
-      # upgrade.yml has done it, and knows more by now than an inventory may say.
-      when: hostvars[groups['paxosnodes'][0]].cluster_release is not defined
 
 - name: Note the time on each node
   hosts: paxosnodes

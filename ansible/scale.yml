@@ -27,6 +27,8 @@
 
 - name: Install, configure, and change the members
   ansible.builtin.import_playbook: deploy.yml
+  vars:
+    scale_members: true
 
 - name: Stop nodes that have left
   hosts: all:!paxosnodes
@@ -38,7 +40,7 @@
         name: paxosnode.service
         enabled: false
         state: stopped
-      when: cluster_machine.facts.unit.exists
+      when: cluster_machine.facts.unit.exists and cluster_machine.facts | cluster_of == cluster_name | default('lab') | string
 
 - name: End the load and judge
   hosts: clients

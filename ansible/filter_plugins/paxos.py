@@ -26,6 +26,9 @@ SHARED = (
 LASTING = ("cluster", "engine", "application", "primary_backup", "session_expiry", "state_mib")
 """Keys that cannot change once nodes have data: a node refuses data that was written with others."""
 
+PLACES = ("address", "http")
+"""Where a node is, in cluster.yml."""
+
 PORTS_AND_IDS = ("paxosnode_id", "cluster_port", "cluster_http_port")
 
 LABEL = r"(?!-)[A-Za-z0-9_-]{1,63}(?<!-)"
@@ -166,19 +169,40 @@ def change_problems(wanted: str, found: Mapping[str, str], stop_all: bool, anew:
 
 def changes_members(nodes: Mapping[str, Mapping[str, Any]], wanted: str) -> bool:
     """Whether a cluster that has run before (`nodes`: what was found, by host) gets other members by `wanted`, its new
-    cluster.yml: other nodes, or one with a new data directory."""
-    full = [facts for facts in nodes.values() if facts["data"]["has_log"]]
-    after = _addresses(yaml.safe_load(wanted)).keys()
-    return bool(full) and (
-        len(full) < len(nodes) or any(_addresses(_yaml(one["config"])).keys() != after for one in full)
+    cluster.yml: other nodes, other addresses, or a new data directory."""
+    old, new = _files(nodes), yaml.safe_load(wanted)
+    differ = (_addresses(one, kind) != _addresses(new, kind) for one in old for kind in PLACES)
+    return bool(old) and (len(old) < len(nodes) or any(differ))
+
+
+def moves_half(nodes: Mapping[str, Mapping[str, Any]], wanted: str) -> bool:
+    """Whether so many get another address that the rest are no majority. The arguments: as for `changes_members`."""
+    after = _addresses(yaml.safe_load(wanted))
+    return any(
+        2 * sum(after.get(node, address) != address for node, address in before.items()) >= len(before) > 0
+        for before in map(_addresses, _files(nodes))
     )
 
 
+def founding_problems(machines: Mapping[str, Mapping[str, Any] | None], nodes: list[str], cluster: str) -> list[str]:
+    """Whether nodes without data may begin an empty cluster: not in place of one that has run. `machines`: what was
+    found, by host."""
+    ours = {host: facts for host, facts in machines.items() if facts and cluster_of(facts) == cluster}
+    if any((machines[host] or {}).get("data", {}).get("has_log") for host in nodes):
+        return []
+    way_out = "To begin an empty cluster, remove the old one with destroy.yml"
+    if full := [host for host, facts in ours.items() if facts["data"]["has_log"]]:
+        return [f"no node has data, but {_have(full)}. First add the new nodes, then remove the old ones. {way_out}"]
+    if ran := [host for host, facts in ours.items() if facts["unit"]["enabled"] == "enabled"]:
+        return [f"no node has data, but {_have(ran)} run before. Are the disks mounted? {way_out}"]
+    return []
+
+
 def start_problems(
-    nodes: Mapping[str, Mapping[str, Any]], first_start: Iterable[str], ids: Mapping[str, int]
+    nodes: Mapping[str, Mapping[str, Any]], first_start: Iterable[str], ids: Mapping[str, int], replaced: str = ""
 ) -> list[str]:
     """Whether all nodes may start: either none has ever run, or all have. A member that begins anew beside others needs
-    a word: its disk may only not be mounted. [rule 53]"""
+    a word: its disk may only not be mounted. [rule 53] `replaced`: a host whose data is put aside."""
     allowed = set(first_start)
     empty = [host for host, facts in nodes.items() if not facts["data"]["has_log"]]
     full = [host for host in nodes if host not in empty]
@@ -191,7 +215,7 @@ def start_problems(
     ]
     for host in allowed.intersection(full):
         problems.append(f"{host}: has a log already; take it out of paxosnode_first_start")
-    missing = [host for host in empty if host not in allowed and ids[host] in members]
+    missing = [host for host in empty if host not in {*allowed, replaced} and ids[host] in members]
     if full and missing:
         first = missing[0]
         problems.append(
@@ -240,6 +264,9 @@ def _address_problems(hosts: Mapping[str, Mapping[str, Any]]) -> list[str]:
             problems.append(
                 f"{host}: ansible_host is {address}, which every machine calls itself; write its own address"
             )
+        twins = [other for other, one in hosts.items() if other != host and str(one["address"]) == address]
+        if twins and "paxosnode_id" not in known["variables"]:
+            problems.append(f"{host}: {address} is the address of {twins[0]}; write {twins[0]} in place of {host}")
         for kind in ("port", "http_port") if "paxosnode_id" in known["variables"] else ():
             port = str(known[kind])
             if not port.isdecimal() or not 1 <= int(port) <= 65535:
@@ -326,19 +353,25 @@ def _differences(old: Mapping[str, Any], new: Mapping[str, Any]) -> list[str]:
     found = []
     for key in SHARED:
         if key == "nodes":
-            before, after = _addresses(old), _addresses(new)
-            found += [
-                f"address of node {number}: {before[number]} becomes {after[number]}"
-                for number in after
-                if before.get(number, after[number]) != after[number]
-            ]
+            for kind in PLACES:
+                before, after = _addresses(old, kind), _addresses(new, kind)
+                found += [
+                    f"{kind} of node {number}: {before[number]} becomes {after[number]}"
+                    for number in after
+                    if before.get(number, after[number]) != after[number]
+                ]
         elif old.get(key) != new.get(key):
             found.append(f"{key}: {old.get(key)!r} becomes {new.get(key)!r}")
     return found
 
 
-def _addresses(cluster: Mapping[str, Any]) -> dict[int, str]:
-    return {node["id"]: node["address"] for node in cluster.get("nodes", [])}
+def _addresses(cluster: Mapping[str, Any], kind: str = "address") -> dict[int, str]:
+    return {node["id"]: node.get(kind, "") for node in cluster.get("nodes", [])}
+
+
+def _files(nodes: Mapping[str, Mapping[str, Any]]) -> list[dict[str, Any]]:
+    """The cluster.yml of each node that has data."""
+    return [_yaml(facts["config"]) for facts in nodes.values() if facts["data"]["has_log"]]
 
 
 def _strangers(entries: Iterable[str]) -> list[str]:
@@ -413,6 +446,8 @@ class FilterModule:
             "change_problems": change_problems,
             "start_problems": start_problems,
             "changes_members": changes_members,
+            "moves_half": moves_half,
+            "founding_problems": founding_problems,
             "cluster_of": cluster_of,
             "unreachable_reason": unreachable_reason,
         }

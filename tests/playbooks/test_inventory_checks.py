@@ -75,6 +75,7 @@ def test_a_good_inventory_has_no_problems() -> None:
         pytest.param(
             {"node3": host("10.0.0.2", 3)}, "node3: 10.0.0.2:7101 is used by node2 too", id="an address twice"
         ),
+        pytest.param({"monitor": host("10.0.0.1")}, "write node1 in place of monitor", id="two names for a machine"),
         pytest.param({"node2": host("CHANGE_ME", 2)}, "node2: ansible_host is 'CHANGE_ME'", id="an unedited inventory"),
         pytest.param({"node2": host("127.0.0.1", 2)}, "which every machine calls itself", id="a loopback address"),
         pytest.param(
@@ -194,16 +195,35 @@ def test_an_unchanged_cluster_may_stay() -> None:
     assert paxos.change_problems(CLUSTER, {"node1": CLUSTER, "node2": ""}, False) == []
 
 
-def test_a_changed_http_port_may_be_rolled_out() -> None:
-    assert paxos.change_problems(CLUSTER.replace(":7201", ":7301"), {"node1": CLUSTER}, False) == []
-
-
-def test_a_changed_port_needs_all_nodes_to_stop() -> None:
-    wanted = CLUSTER.replace(":7101", ":7102")
+@pytest.mark.parametrize(("kind", "port"), [("address", 7101), ("http", 7201)])
+def test_a_changed_port_needs_all_nodes_to_stop_and_a_change_of_members(kind: str, port: int) -> None:
+    wanted = CLUSTER.replace(f":{port}", ":7000")
     (problem,) = paxos.change_problems(wanted, {"node1": CLUSTER}, False)
-    assert "address of node 1: 10.0.0.1:7101 becomes 10.0.0.1:7102" in problem
+    assert f"{kind} of node 1: 10.0.0.1:{port} becomes 10.0.0.1:7000" in problem
     assert "-e deploy_stop_all=yes" in problem
     assert paxos.change_problems(wanted, {"node1": CLUSTER}, True) == []
+    nodes = {"node1": {"data": {"has_log": True}, "config": CLUSTER}}
+    assert paxos.changes_members(nodes, wanted)
+    assert paxos.moves_half(nodes, wanted) == (kind == "address")
+    assert not paxos.moves_half(nodes, CLUSTER.replace(f"1:{port}", "1:7000"))
+
+
+@pytest.mark.parametrize(
+    ("name", "cluster", "has_log", "enabled", "sentence"),
+    [
+        pytest.param("new", "lab", False, "disabled", "", id="a first deployment that was interrupted"),
+        pytest.param("new", "lab", True, "enabled", "", id="a cluster that has run"),
+        pytest.param("new", "lab", False, "enabled", "new has run before. Are the disks mounted?", id="no disks"),
+        pytest.param("old", "lab", True, "enabled", "old has. First add the new nodes", id="only new machines"),
+        pytest.param("old", "other", True, "enabled", "", id="a client that is a node of another cluster"),
+    ],
+)
+def test_no_empty_cluster_takes_the_place_of_one_that_has_run(
+    name: str, cluster: str, has_log: bool, enabled: str, sentence: str
+) -> None:
+    machine = {"config": f"cluster: {cluster}", "data": {"has_log": has_log}, "unit": {"enabled": enabled}}
+    problems = paxos.founding_problems({"new": None, name: machine}, ["new"], "lab")
+    assert [sentence in problem for problem in problems] == ([True] if sentence else [])
 
 
 def test_a_node_that_is_replaced_may_be_on_another_machine() -> None:

@@ -174,6 +174,15 @@ def test_a_release_that_the_nodes_refuse_does_not_replace_the_commands(tag: str)
     assert "current" not in (ANSIBLE / "roles/cluster/tasks/release.yml").read_text()
 
 
+@pytest.mark.lab
+@pytest.mark.parametrize(
+    ("name", "check"), [("deploy.yml", "Write the files"), ("replace.yml", "Check that the others can go on")]
+)
+def test_no_node_is_stopped_before_the_last_check(name: str, check: str) -> None:
+    tasks = run(program("ansible-playbook"), name, "--list-tasks", code=0)
+    assert check in tasks.partition("Stop the node")[0]
+
+
 def test_the_timer_deletes_only_its_own_backups(tmp_path: Path) -> None:
     others = {"1.backup", "shop.backup", "shop.backup.unfinished"}
     for name in (*others, "2001-01-01T000000Z.backup", "2001-01-02T000000Z.backup.unfinished"):

@@ -393,6 +393,7 @@ def customer(run: Run) -> Iterator[None]:
 def test_a_lost_disk_is_replaced(run: Run) -> None:
     before = processes(run)
     run("./paxoslab", "ssh", "node2", "sudo systemctl stop paxosnode && sudo rm -r /var/lib/paxosnode/data")
+    assert "It was left as it is" in run(*playbook("replace", "-e", "replace_node=node1"), code=2)  # a slip of the hand
     assert "none failed" in run(*playbook("replace", "--skip-tags", "monitoring", "-e", "replace_node=node2"))
     after = processes(run)
     assert (after["node1"], after["node3"]) == (before["node1"], before["node3"])

@@ -9,7 +9,9 @@
       {% endfor %}
   vars:
     cluster_problems: "{{ cluster_hosts_known | with_variables(hostvars) | inventory_problems(groups, role_path | dirname) }}"
-  when: cluster_problems | length > 0
+  # Only once: later, hosts know more than an inventory may say.
+  when: cluster_inventory_checked is not defined and cluster_problems | length > 0
+  register: cluster_inventory_checked
   run_once: true
   become: false
   delegate_to: localhost

@@ -29,11 +29,33 @@
     cluster_configs: "{{ dict(cluster_found.keys() | zip(cluster_found.values() | map(attribute='config'))) }}"
     cluster_problems: >-
       {{ lookup('ansible.builtin.template', 'cluster.yml.j2') | change_problems(cluster_configs, deploy_stop_all | default(false) | bool, cluster_anew)
-         + (cluster_found | start_problems(paxosnode_first_start | default([]), cluster_ids)) }}
-    cluster_anew: "{{ cluster_nodes_known | selectattr('host', 'in', paxosnode_first_start | default([])) | map(attribute='id') }}"
+         + (cluster_found | start_problems(paxosnode_first_start | default([]), cluster_ids, replace_node | default('')))
+         + ([] if paxosnode_backup | default('') | length > 0 else cluster_machines | founding_problems(groups['paxosnodes'], cluster_name | string)) }}
+    cluster_machines: "{{ dict(groups['all'] | zip(groups['all'] | map('extract', hostvars, ['cluster_machine', 'facts']) | map('default', none))) }}"
+    cluster_anew: >-
+      {{ cluster_nodes_known | selectattr('host', 'in', paxosnode_first_start | default([]) + [replace_node | default('')]) | map(attribute='id') }}
     cluster_ids: "{{ cluster_nodes_known | items2dict(key_name='host', value_name='id') }}"
   when: cluster_problems | length > 0
   run_once: true
+
+- name: Check that the nodes can move at once
+  when: cluster_found | moves_half(lookup('ansible.builtin.template', 'cluster.yml.j2'))
+  run_once: true
+  block:
+    - name: Ask whether the members have ever changed
+      ansible.builtin.command:
+        argv: [/usr/local/bin/paxosctl, --config, "{{ cluster_node_config }}", --output, json, members]
+      register: cluster_members
+      changed_when: false
+      failed_when: false
+      check_mode: false
+
+    - name: Say that they cannot
+      ansible.builtin.fail:
+        msg: >-
+          Half of the nodes or more get another address. That works only before the first change of members. Nothing was
+          touched. Move one node at a time, or begin a new cluster with a backup.
+      when: cluster_members.stdout | default('') is search('"epoch". ?[1-9]')
 
 - name: Check that the nodes trust the same authority
   ansible.builtin.assert:

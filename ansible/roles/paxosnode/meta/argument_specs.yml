@@ -27,7 +27,7 @@ argument_specs:
         description: Memory beyond which the node is killed and started again. Of systemd, e.g. 1G.
       paxosnode_ready_timeout:
         type: int
-        description: Seconds that a node may take after a start until it is ready and has caught up.
+        description: Seconds that a node may take after a start until it is ready and has caught up, and a change of members.
       paxosnode_first_start:
         type: list
         elements: str

@@ -20,7 +20,8 @@
       {{ inventory_hostname }}: the data directory {{ cluster_node_data }} cannot be used by node {{ paxosnode_id }} of
       cluster {{ cluster_name }}. It says:
       {{ (paxosnode_dump.stdout ~ paxosnode_dump.stderr) | regex_replace(' +', ' ') | split('\n') | select | join('; ') | truncate(400) }}.
-      Give the inventory the name and id that belong to it, or, if its data is not needed, remove it with destroy.yml.
+      Give the inventory the name and id that belong to it. If its data is not needed, type:
+      ansible-playbook replace.yml -e replace_node={{ inventory_hostname }}
     quiet: true
   when: paxosnode_dump is not skipped
 

@@ -33,7 +33,8 @@
 
 - name: Let new nodes in, and those that have left out
   when:
-    - cluster_found | changes_members(lookup('ansible.builtin.template', 'roles/cluster/templates/cluster.yml.j2'))
+    # After a scale.yml that has failed, the files say what the cluster has not decided yet.
+    - scale_members is defined or cluster_found | changes_members(lookup('ansible.builtin.template', 'roles/cluster/templates/cluster.yml.j2'))
     - not ansible_check_mode
   block:
     - name: Wait until the node answers
@@ -50,7 +51,7 @@
 
     - name: Change the members
       ansible.builtin.command:
-        argv: ["{{ cluster_home }}/bin/paxosctl", --config, "{{ cluster_node_config }}", members, set]
+        argv: ["{{ cluster_home }}/bin/paxosctl", --config, "{{ cluster_node_config }}", members, set, --wait, "{{ paxosnode_ready_timeout }}s"]
       register: paxosnode_members
       changed_when: "'nothing to do' not in paxosnode_members.stderr"
       run_once: true
