@@ -19,7 +19,9 @@
 
     - name: Gather on the machine
       ansible.builtin.script:
-        cmd: files/collect.sh {{ collect_since | quote }}
+        cmd: >-
+          files/collect.sh {{ collect_since | quote }}
+          {{ cluster_install_dir | default('/opt/paxos-twisted') | quote }} {{ prometheus_port | default(9090) }}
       register: collect_made
       changed_when: false
       ignore_unreachable: true

@@ -2,7 +2,7 @@
 # Who leads, who is ready, how far everybody is, and which alerts fire. Changes nothing.
 
 - name: Look at the cluster
-  hosts: paxosnodes
+  hosts: paxosnodes:clients
   gather_facts: false
   become: true
   tasks:
@@ -24,7 +24,12 @@
       register: status_nodes
       changed_when: false
       failed_when: status_nodes.rc not in [0, 4]
+      check_mode: false
       run_once: true
+      delegate_to: "{{ (status_reachable + groups['clients']) | first }}"
+      vars:
+        status_reachable: >-
+          {{ groups['clients'] | map('extract', hostvars) | selectattr('status_machine.facts', 'defined') | map(attribute='inventory_hostname') }}
       environment:
         COLUMNS: "120"
 
@@ -34,6 +39,8 @@
         return_content: true
       register: status_alerts
       failed_when: false
+      check_mode: false
+      ignore_unreachable: true
       run_once: true
       delegate_to: "{{ groups['monitoring'] | first }}"
 

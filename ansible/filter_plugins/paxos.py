@@ -307,6 +307,12 @@ def _wrong_value(name: str, value: Any, option: Mapping[str, Any]) -> str:
         return ""
     if option["type"] == "int" and not (isinstance(value, int) or str(value).isdecimal()):
         return f"{name} is {value!r}; it must be a whole number"
+    if (
+        option["type"] == "bool"
+        and value is not None
+        and str(value).lower() not in ("true", "false", "yes", "no", "1", "0")
+    ):
+        return f"{name} is {value!r}; it must be true or false"
     if option["type"] == "dict" and not isinstance(value, Mapping):
         return f"{name} is {value!r}; it must be a table of names and values"
     return ""
@@ -333,6 +339,11 @@ def _machine(facts: Mapping[str, Any], is_node: bool) -> list[str]:
         problems.append(
             f"has Python {version} as {facts['python_executable']}, and 3.11 is needed; install a newer one and "
             f"name it in ansible_python_interpreter"
+        )
+    if facts["loopback"]:
+        problems.append(
+            f"takes {facts['loopback']} for its loopback address, where no other machine reaches it; correct its "
+            f"/etc/hosts, or write its address as ansible_host"
         )
     if is_node and facts["data"]["free_mb"] < FREE_MB_MIN:
         problems.append(
@@ -448,6 +459,7 @@ class FilterModule:
             "changes_members": changes_members,
             "moves_half": moves_half,
             "founding_problems": founding_problems,
+            "place": _place,
             "cluster_of": cluster_of,
             "unreachable_reason": unreachable_reason,
         }

@@ -43,6 +43,10 @@ options:
     type: list
     elements: int
     default: []
+  address:
+    description: Where others reach the machine. It is told whether the machine takes that for its loopback.
+    type: str
+    default: ""
   install_dir:
     description: The folder of the releases.
     type: str
@@ -77,6 +81,7 @@ def main():
             "config": {"type": "str", "default": ""},
             "authority": {"type": "str", "default": ""},
             "ports": {"type": "list", "elements": "int", "default": []},
+            "address": {"type": "str", "default": ""},
             "install_dir": {"type": "str", "default": ""},
             "packages": {"type": "list", "elements": "str", "default": []},
         },
@@ -98,6 +103,7 @@ def main():
         "authority_digest": digest(wanted["authority"]),
         "data": data_directory(wanted["data_dir"]),
         "listeners": listeners(set(wanted["ports"])),
+        "loopback": loopback(wanted["address"]),
         "linked": linked("/usr/local/bin"),
         "programs": programs(wanted["install_dir"]),
         "packages": installed(wanted["packages"]),
@@ -195,6 +201,12 @@ def data_directory(path):
         "is_mount": os.path.ismount(place) and place != "/",
         "mount": place,
     }
+
+
+def loopback(name):
+    """The name, if it means a loopback address here, as Debian's /etc/hosts has it; else empty."""
+    is_name = re.search("[a-z]", name, re.I) and name != "localhost" and ":" not in name
+    return name if is_name and output("getent", "ahostsv4", name).startswith("127.") else ""
 
 
 def linked(folder):

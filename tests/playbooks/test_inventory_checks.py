@@ -101,6 +101,9 @@ def test_a_good_inventory_has_no_problems() -> None:
             "cluster_detector is 'fast'; it must be a table",
             id="a word for a table",
         ),
+        pytest.param(
+            {"monitor": host("10.0.0.9", cluster_load="ture")}, "it must be true or false", id="no truth value"
+        ),
     ],
 )
 def test_a_wrong_host_is_told_with_its_name(change: dict[str, Any], sentence: str) -> None:
@@ -138,6 +141,7 @@ FACTS: dict[str, Any] = {
     "unit": {"pid": 10},
     "data": {"free_mb": 1000, "mount": "/var", "has_log": False, "entries": []},
     "listeners": [],
+    "loopback": "",
 }
 
 
@@ -155,6 +159,7 @@ def facts(**changes: Any) -> dict[str, Any]:
         pytest.param(facts(os={"id": "fedora", "pretty_name": "Fedora 43"}), "runs Fedora 43", id="another system"),
         pytest.param(facts(is_root=False), "do not become root", id="no root"),
         pytest.param(facts(has_systemd=False), "is not run by systemd", id="no systemd"),
+        pytest.param(facts(loopback="db1"), "takes db1 for its loopback address", id="a name in /etc/hosts"),
         pytest.param(
             facts(data={"free_mb": 3, "mount": "/var", "has_log": False, "entries": []}),
             "has 3 MB left",

@@ -95,6 +95,16 @@ def test_every_described_setting_is_of_its_role_and_used(role: str) -> None:
         assert re.search(rf"\b{name}\b", texts), f"{name} is described but used nowhere"
 
 
+@pytest.mark.parametrize(
+    "name", [name for role in ROLES for name, one in options(role).items() if one["type"] == "bool"]
+)
+def test_a_truth_value_may_be_given_on_the_command_line(name: str) -> None:
+    """There it is a text, and "false" is true."""
+    paths = [*ANSIBLE.glob("*.yml"), *ANSIBLE.glob("roles/*/t*/*")]
+    code = re.sub(r"(?m)^ *#.*", "", "\n".join(path.read_text() for path in paths))
+    assert not re.findall(rf"\b{name}\b(?! is | (\| default\(\w+\) )?\| bool).*", code)
+
+
 def has_defaults(role: str) -> bool:
     return (ANSIBLE / "roles" / role / "defaults/main.yml").exists()
 

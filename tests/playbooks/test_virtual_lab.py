@@ -505,7 +505,8 @@ def test_destroy_leaves_nothing_of_ours_and_takes_nothing_of_others(run: Run) ->
     run("./paxoslab", "ssh", "monitor", f"sudo touch {' '.join(theirs)}")
     run(*playbook("destroy", "-e", "confirm=yes"))
     places = "/opt/paxos-twisted/* /etc/paxos* /var/lib/paxosnode/data /usr/local/bin/* /usr/local/lib/paxos*"
-    look = f"sudo sh -c 'ls -d {places} /etc/prometheus/*/* /etc/grafana/paxos 2>/dev/null' | grep -v '/console\\|_templates'"
+    watching = "/etc/prometheus/certs/* /etc/prometheus/rules/* /etc/prometheus/targets/* /etc/grafana/paxos"
+    look = f"sudo sh -c 'ls -d {places} {watching} 2>/dev/null'"
     for name, left in ("node1", []), ("node4", []), ("monitor", theirs):
         said = run("./paxoslab", "ssh", name, f"{look}; systemctl is-active paxosnode || true")
         assert said.split() == [*left, "inactive"]

@@ -6,6 +6,7 @@
     config: "{{ cluster_node_config }}"
     authority: "{{ cluster_node_certs }}/ca.crt"
     ports: "{{ [cluster_port | int, cluster_http_port | int] }}"
+    address: "{{ ansible_host | default(inventory_hostname) if groups['all'] | length > 1 else '' }}"
     install_dir: "{{ cluster_install_dir }}"
     packages: [prometheus*]
   register: cluster_machine

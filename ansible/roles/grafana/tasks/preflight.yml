@@ -3,6 +3,7 @@
   ansible.builtin.stat:
     path: /usr/sbin/grafana-server
   register: grafana_server
+  tags: [verify]
 
 - name: Check how Grafana is to be installed
   ansible.builtin.assert:

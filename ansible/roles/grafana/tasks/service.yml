@@ -11,7 +11,7 @@
           # Written by ansible/deploy.yml.
           [Service]
           Environment=GF_SERVER_HTTP_PORT={{ grafana_port }}
-          Environment=GF_AUTH_ANONYMOUS_ENABLED={{ grafana_anonymous | lower }}
+          Environment=GF_AUTH_ANONYMOUS_ENABLED={{ grafana_anonymous | bool | lower }}
           Environment=GF_AUTH_ANONYMOUS_ORG_ROLE=Viewer
           Environment=GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH={{ grafana_folder }}/paxos/Paxos/overview.json
           Environment=GF_DASHBOARDS_MIN_REFRESH_INTERVAL=1s

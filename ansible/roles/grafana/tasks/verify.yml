@@ -20,4 +20,4 @@
       until: grafana_search.json | default([]) | length >= grafana_names | length
       retries: 30
       delay: 1
-      when: grafana_anonymous
+      when: grafana_anonymous | bool

@@ -1,6 +1,6 @@
 ---
 - name: Node exporter
-  when: node_exporter_enabled
+  when: node_exporter_enabled | bool
   block:
     - name: Install node-exporter
       ansible.builtin.import_role:
@@ -18,7 +18,7 @@
           - path: /etc/default/prometheus-node-exporter
             content: |
               # Written by ansible/deploy.yml.
-              ARGS="--web.listen-address={{ ansible_host }}:{{ node_exporter_port }}"
+              ARGS="--web.listen-address={{ ansible_host | default(inventory_hostname) | place(node_exporter_port) }}"
             notify: Restart node-exporter
 
     - name: Start it, and at every boot
