@@ -27,7 +27,7 @@ from paxos_twisted.lab.load import Load, LoadError
 from paxos_twisted.lab.report.evidence import Record, depict
 from paxos_twisted.lab.report.model import Run, Scenario, Strike
 from paxos_twisted.lab.windows import Judge
-from paxos_twisted.lab.world import ClusterError, World
+from paxos_twisted.lab.world import Cannot, ClusterError, World
 from paxos_twisted.observe.agreement import (
     LEADERLESS,
     Check,
@@ -166,9 +166,13 @@ class Play:
         for as long as it stands there, unless `until_served`.
 
         Raises:
-            ClusterError: this world cannot do it, or clients are not served.
+            Cannot: there is no such fault, or not in this world.
+            ClusterError: clients are not served.
         """
-        harm = faults.harm(self.world.config.shared.engine, name)
+        try:
+            harm = faults.harm(self.world.config.shared.engine, name)
+        except KeyError:
+            raise Cannot(f"there is no fault {name!r}; there are: {', '.join(faults.HARMS)}") from None
         leader, rnd = await self._leader()
         victims = self._victims(harm.target, leader)
         options = dict(harm.options)
@@ -176,7 +180,7 @@ class Play:
             options["apart_s"] = self.rng.uniform(0, faults.TURN_S)
         fault = Fault(harm.kind, victims, options)
         if why := self.world.cannot(fault):
-            raise ClusterError(why)
+            raise Cannot(why)
         self.record.add_events(await self.world.events())  # a node that dies takes them with it
         blow = await self.world.strike(fault)
         before = self.load.answers()
@@ -443,7 +447,8 @@ async def perform(play: Play, story: Callable[[Play], Awaitable[Any]]) -> Run:
         pass
     except (ClusterError, LoadError) as error:
         # Once clients were served, a cluster that does not come back to life breaks a promise.
-        play.note([Check(name, Verdict.VIOLATION if play.is_begun else Verdict.UNKNOWN, str(error))])
+        is_broken = play.is_begun and not isinstance(error, Cannot)
+        play.note([Check(name, Verdict.VIOLATION if is_broken else Verdict.UNKNOWN, str(error))])
     finally:
         run = play.finish()
         if play.is_begun:

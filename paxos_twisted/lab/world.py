@@ -25,6 +25,10 @@ class ClusterError(Exception):
     """The cluster did not do what was asked. The text is a sentence for people."""
 
 
+class Cannot(ClusterError):
+    """A story asks for a fault that its world does not have. That says nothing about the cluster."""
+
+
 class World(Protocol):
     """One cluster. What takes time is awaited, and raises `ClusterError` when it does not come true."""
 

@@ -44,7 +44,25 @@ def test_the_demo_for_programs(tmp_path: Path) -> None:
 
 def test_a_fault_that_the_world_lacks_is_no_violation(tmp_path: Path) -> None:
     done = run("paxoscluster", "soak", "--world", "simulated", "--kind", "cut power", "--dir", tmp_path / "soak")
-    assert (done.returncode, "the simulator knows no fault" in done.stdout) == (4, True), done
+    assert (done.returncode, "cannot have the fault" in done.stdout) == (4, True), done
+
+
+@pytest.mark.parametrize(
+    ("fault", "sentence"), [("cut power", "cannot have the"), ("kill leeder", "there is no fault")]
+)
+def test_nor_is_it_in_the_middle_of_an_experiment(tmp_path: Path, fault: str, sentence: str) -> None:
+    (tmp_path / "own.py").write_text(f"async def own(play):\n await play.begin()\n await play.strike({fault!r})")
+    done = run("paxoscluster", "experiment", tmp_path / "own.py", "--world", "simulated", "--dir", tmp_path / "run")
+    assert (done.returncode, sentence in done.stdout) == (4, True), done
+    assert done.stdout.endswith("add: --report FOLDER\n")
+
+
+@pytest.mark.parametrize(
+    ("words", "sentence"), [("soak --inventory .", "names real machines"), ("auction", "cannot be simulated")]
+)
+def test_a_story_that_is_to_be_simulated_breaks_nothing_real(words: str, sentence: str) -> None:
+    done = run("paxoscluster", *words.split(), "--world", "simulated")
+    assert (done.returncode, sentence in done.stderr) == (2, True), done
 
 
 @pytest.mark.long

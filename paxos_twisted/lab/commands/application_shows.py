@@ -12,7 +12,7 @@ from rich.console import Console
 
 from paxos_twisted.core.registry import ENGINES
 from paxos_twisted.ctl.command_line import DurationType
-from paxos_twisted.lab.commands.telling import end, screen, story_options, tell, told
+from paxos_twisted.lab.commands.telling import end, needs_processes, screen, story_options, tell, told
 from paxos_twisted.lab.local.cluster import LocalCluster
 from paxos_twisted.lab.play import Play, Show
 from paxos_twisted.lab.report.model import Run
@@ -29,6 +29,8 @@ _engine = click.option(
 _messages = click.option(
     "-n", "--messages", type=click.IntRange(1, 100_000), default=20, show_default=True, help="Messages of each client."
 )
+_chat_world = needs_processes("it compares files that the nodes write")
+_auction_world = needs_processes("it runs the program auctionclient")
 
 
 def play_chat(title: str, show: Show | None = None, *, directory: Path | None, f: int = 1, **about: Any) -> Run:
@@ -59,6 +61,7 @@ def play_chat(title: str, show: Show | None = None, *, directory: Path | None, f
     "--config", "config", type=click.Path(dir_okay=False, path_type=Path), help="Write the configuration to this file."
 )
 @_engine
+@_chat_world
 @story_options
 def chat(
     timeout: float | None, skip_slots: str | None, config: Path | None, report: Path | None, output: str, **about: Any
@@ -88,6 +91,7 @@ def chat(
 @click.option("--clients", type=click.IntRange(1, 64), default=3, show_default=True)
 @click.option("--only", type=click.IntRange(1, 5), multiple=True, help="Only this experiment. May be repeated.")
 @click.option("--output", type=click.Choice(["table", "json"]), default="table", show_default=True)
+@_chat_world
 def chat_tests(messages: int, clients: int, only: tuple[int, ...], output: str) -> None:
     """Play the five experiments of the chat text.
 
@@ -132,6 +136,7 @@ def _slots(text: str | None) -> tuple[int, ...]:
     help="Delay of the answer to each bid, in milliseconds.",
 )
 @_engine
+@_auction_world
 @story_options
 def auction(bidders: int, seconds: float, kills: int, every: int, answer_delay: int, **options: Any) -> None:
     """Run an auction while the leader is killed.
@@ -150,6 +155,7 @@ def auction(bidders: int, seconds: float, kills: int, every: int, answer_delay: 
 
 @click.command("auction-steps")
 @_engine
+@_auction_world
 @story_options
 def auction_steps(**options: Any) -> None:
     """Play the twelve steps of the auction text."""

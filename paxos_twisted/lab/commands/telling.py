@@ -31,6 +31,9 @@ from paxos_twisted.streams import EXIT_INTERRUPTED
 EXIT_OF_VERDICT: Final = {Verdict.OK: EXIT_OK, Verdict.UNKNOWN: EXIT_UNKNOWN}
 """Else `EXIT_VIOLATION`."""
 
+TELL_THEIR_OWN_END: Final = ("demo", "chat-tests")
+"""Other stories end with a word about their report."""
+
 PROCESSES: Final = "processes"
 SIMULATED: Final = "simulated"
 
@@ -66,6 +69,21 @@ world_option: Final = click.option(
     show_default=True,
     help="Real processes, or a simulation in virtual time.",
 )
+
+
+def needs_processes(why: str) -> Callable[[Command], Command]:
+    """The option --world of a story that runs only on processes: it says why."""
+
+    def check(_context: click.Context, _option: click.Parameter, world: str | None) -> None:
+        if world == SIMULATED:
+            raise click.UsageError(
+                f"--world: this story cannot be simulated: {why}. Try: paxoscluster soak --world simulated"
+            )
+
+    return click.option(
+        "--world", type=click.Choice([PROCESSES, SIMULATED]), hidden=True, expose_value=False, callback=check
+    )
+
 
 inventory_option: Final = click.option(
     "--inventory",
@@ -136,6 +154,10 @@ def end(run: Run, out: Console, report: Path | None, output: str, *, is_brief: b
     else:
         for scene in run.scenarios:
             out.print(ending(scene, is_brief=is_brief and scene.verdict is Verdict.OK))
+        if report is not None:
+            out.print(f"Open the report in a browser: {report / 'index.html'}", soft_wrap=True)
+        elif run.name not in TELL_THEIR_OWN_END:
+            out.print("For a page with plots, add: --report FOLDER", style="dim")
     raise SystemExit(EXIT_OF_VERDICT.get(run.verdict, EXIT_VIOLATION))
 
 
@@ -154,6 +176,8 @@ def made(
     """A new cluster in `folder`, see `LocalCluster.create`. None of its processes is left in the end. Or that of an
     inventory, as it is."""
     if inventory is not None:
+        if world == SIMULATED:
+            raise click.UsageError("--inventory names real machines, and --world simulated does not: leave one out")
         prepare_machines(inventory, folder)
         with Machines(folder) as machines:
             yield machines

@@ -218,6 +218,8 @@ def scenario(name: str | None, seeds: int, start: int, is_told: bool) -> None:
                 click.echo("\n".join(outcome.tail))
                 click.echo(f"{one.number:>3} {one.name}: seed {seed} FAILED: {outcome.error}")
         click.echo(f"{one.number:>3} {one.name:26} {one.must_hold}")
+    verdict = f"Runs that failed: {failed}" if failed else "These properties hold"
+    click.echo(f"{verdict}. To see a run, type: paxossim film --scenario {name or 'NAME'}", err=True)
     sys.exit(FAILED if failed else 0)
 
 

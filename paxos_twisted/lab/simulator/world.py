@@ -124,7 +124,7 @@ class Simulated:
     def cannot(self, fault: Fault) -> str:
         """See `World`."""
         known = (KILL, STOP, FREEZE, CUT, MESSAGES, HANDOVER)
-        return "" if fault.kind in known else f"the simulator knows no fault {fault.kind!r}"
+        return "" if fault.kind in known else f"a simulated story cannot have the fault {fault.kind!r}"
 
     async def strike(self, fault: Fault) -> Blow:
         """See `World`."""

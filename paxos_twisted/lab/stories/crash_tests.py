@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple
 from paxos_twisted.lab.judge import answered_all, explained, led_as_expected, took_one_slot
 from paxos_twisted.lab.machines.world import Machines
 from paxos_twisted.lab.play import Play
-from paxos_twisted.lab.world import ClusterError
+from paxos_twisted.lab.world import Cannot
 
 AT: Final = 400
 """A fault comes when so many commands have been answered, not at a time: they may be fast."""
@@ -126,7 +126,7 @@ async def crash_test(play: Play, one: Situation) -> None:
 async def _load_of_others(play: Play) -> None:
     """The clients are on the machines, and only the last readings are ours."""
     if not isinstance(play.world, Machines):
-        raise ClusterError("all clients of this world are on one machine")
+        raise Cannot("all clients of this world are on one machine")
     load = play.load
     load.join(*await play.world.guests(REQUESTS, play.rng.getrandbits(16)))
     play.note([answered_all(load.answered, len(load.guests) * REQUESTS, load.refused, load.unknown)])
