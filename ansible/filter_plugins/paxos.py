@@ -18,7 +18,7 @@ PYTHON_MIN = (3, 11)
 FREE_MB_MIN = 100
 SHARED = (
     *("cluster", "engine", "application", "profile", "alpha", "detector", "timeouts"),
-    *("primary_backup", "snapshot_every", "session_expiry", "state_mib", "security"),
+    *("multipaxos", "epaxos", "primary_backup", "snapshot_every", "session_expiry", "state_mib", "security"),
     *("reads_take_slots", "nodes"),
 )
 """Keys of cluster.yml that must be equal on all nodes at all times (docs/configuration.md)."""
@@ -290,6 +290,9 @@ def _wrong_variables(hosts: Mapping[str, Mapping[str, Any]], roles: Path) -> lis
             known.update(entry.get("options", {}))
     found: dict[str, list[str]] = {}
     for host, about in hosts.items():
+        source = Path(about["variables"].get("cluster_source") or roles.parents[1])
+        applications = sorted(file.parent.name for file in source.glob("paxos_twisted/apps/*/__init__.py"))
+        known["cluster_application"] = {"type": "str", "choices": applications}
         for name, value in about["variables"].items():
             if not name.startswith(tuple(prefixes)):
                 continue

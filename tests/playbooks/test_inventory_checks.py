@@ -92,6 +92,9 @@ def test_a_good_inventory_has_no_problems() -> None:
             id="an engine that we have not",
         ),
         pytest.param(
+            {"monitor": host("10.0.0.9", cluster_application="shop")}, "'shop'; it can be ", id="no application"
+        ),
+        pytest.param(
             {"monitor": host("10.0.0.9", cluster_snapshot_every="often")},
             "cluster_snapshot_every is 'often'; it must be a whole number",
             id="a word for a number",

@@ -9,7 +9,7 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 
 import pytest
 import yaml
@@ -20,9 +20,10 @@ from paxos_twisted.apps.auction.words import AuctionSide
 from paxos_twisted.apps.bank.words import BankSide
 from paxos_twisted.apps.chat.words import ChatSide
 from paxos_twisted.apps.kv.words import KvSide
-from paxos_twisted.apps.registry import APPLICATIONS
+from paxos_twisted.apps.registry import APPLICATIONS, WITH_PROGRAM
 from paxos_twisted.apps.words import ClientSide
-from paxos_twisted.core.registry import ENGINES
+from paxos_twisted.config.cluster_file import ClusterFile, keys_of
+from paxos_twisted.config.reference import every_key
 
 ANSIBLE = Path(__file__).resolve().parents[2] / "ansible"
 ROLES = sorted(path.name for path in (ANSIBLE / "roles").iterdir())
@@ -109,17 +110,29 @@ def has_defaults(role: str) -> bool:
     return (ANSIBLE / "roles" / role / "defaults/main.yml").exists()
 
 
-def test_every_engine_and_application_can_be_deployed() -> None:
-    described = options("cluster")
-    assert set(ENGINES) <= set(described["cluster_engine"]["choices"])
-    assert set(APPLICATIONS) <= set(described["cluster_application"]["choices"])
+def test_the_playbooks_have_the_settings_of_cluster_yml_as_they_are_declared() -> None:
+    described, defaults = options("cluster"), read(ANSIBLE / "roles/cluster/defaults/main.yml")
+    template = (ANSIBLE / "roles/cluster/templates/cluster.yml.j2").read_text()
+    shared = load(ANSIBLE / "filter_plugins/paxos.py").SHARED
+    assert {*shared, "pages"} == keys_of(ClusterFile).keys()
+    for place, key in every_key(ClusterFile):
+        name, _, below = place.partition(".")
+        if key.is_required or name == "nodes[]":
+            continue
+        assert f"\n{name}: {{{{ cluster_{name} " in template
+        option = described[f"cluster_{name}"]
+        if below:
+            assert below in option["description"]
+        else:
+            assert defaults.get(f"cluster_{name}", key.default) == key.default
+            assert set(option.get("choices", ())) == set(get_args(key.kind))
 
 
 @pytest.mark.parametrize("side", [BankSide(), KvSide(), ChatSide(), AuctionSide()], ids=lambda side: side.application)
 def test_what_a_deployment_asks_is_answered_by_an_empty_application(side: ClientSide) -> None:
     """The clients' programs end with exit code 1 for a "no", and that would be taken for a failed deployment."""
     questions = read(ANSIBLE / "roles/bankclient/vars/main.yml")["bankclient_questions"]
-    assert questions.keys() == APPLICATIONS.keys()
+    assert questions.keys() == set(WITH_PROGRAM)
     op = Form.from_words(side, questions[side.application]).op()
     assert side.did(op, APPLICATIONS[side.application].state_machine().apply(op, 1))
 

@@ -9,8 +9,8 @@
 
 - name: Ask something harmless
   ansible.builtin.command:
-    argv: "{{ ['/usr/local/bin/' ~ cluster_client, '--config', cluster_client_config, '--timeout', '10s'] + bankclient_questions[cluster_application] }}"
+    argv: "{{ ['/usr/local/bin/' ~ cluster_client[0], '--config', cluster_client_config, '--timeout', '10s'] + bankclient_questions[cluster_application] }}"
   register: bankclient_answer
   changed_when: false
-  when: not ansible_check_mode
+  when: not ansible_check_mode and cluster_application in bankclient_questions
   tags: [verify]

@@ -5,6 +5,8 @@ cluster_engine: multipaxos
 cluster_profile: default
 cluster_detector: {}
 cluster_timeouts: {}
+cluster_multipaxos: {}
+cluster_epaxos: {}
 cluster_primary_backup: {}
 cluster_snapshot_every: 100000
 cluster_session_expiry: 10000000

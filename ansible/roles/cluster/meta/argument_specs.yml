@@ -11,8 +11,7 @@ argument_specs:
         description: Name of the cluster. Nodes and clients of two clusters never talk to each other.
       cluster_application:
         type: str
-        choices: [auction, bank, chat, kv]
-        description: What is replicated.
+        description: What is replicated. The name of a folder in paxos_twisted/apps, such as bank, kv, chat or auction.
       cluster_engine:
         type: str
         choices: [epaxos, multipaxos, primary-backup]
@@ -30,6 +29,12 @@ argument_specs:
       cluster_timeouts:
         type: dict
         description: Keys phase1, phase2, catch_up, disk_slow of docs/configuration.md.
+      cluster_multipaxos:
+        type: dict
+        description: Key thrifty of docs/configuration.md, for the engine multipaxos.
+      cluster_epaxos:
+        type: dict
+        description: Keys thrifty, answer, recover, hold of docs/configuration.md, for the engine epaxos.
       cluster_primary_backup:
         type: dict
         description: Key mode of docs/configuration.md, for the engine primary-backup.

@@ -25,7 +25,7 @@
 
 - name: Begin a load that lasts until it is stopped
   ansible.builtin.command:
-    argv: "{{ cluster_bench_words + (['--auction=' ~ cluster_auction] if cluster_application == 'auction' else []) }}"
+    argv: "{{ cluster_bench_words | flatten + (['--auction=' ~ cluster_auction] if cluster_application == 'auction' else []) }}"
   vars:
     cluster_bench_words:
       - systemd-run
@@ -35,7 +35,8 @@
       - --property=RuntimeDirectory=paxos-load
       - --property=KillSignal=SIGINT
       - --property=TimeoutStopSec=30
-      - /usr/local/bin/{{ cluster_client }}
+      - /usr/local/bin/{{ cluster_client[0] }}
+      - "{{ cluster_client[1:] }}"
       - --config={{ cluster_client_config }}
       - --output=json
       - --bench

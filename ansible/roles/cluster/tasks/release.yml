@@ -15,5 +15,5 @@
     - name: Unpack it, and try its programs
       ansible.builtin.script:
         executable: /bin/sh
-        cmd: install.sh {{ cluster_machine.facts.python_executable | quote }} {{ cluster_home | quote }} paxosnode paxosctl {{ cluster_client }}
+        cmd: install.sh {{ cluster_machine.facts.python_executable | quote }} {{ cluster_home | quote }} paxosnode paxosctl {{ cluster_client[0] }}
       changed_when: true

@@ -9,7 +9,8 @@ cluster_node_data: /var/lib/paxosnode/data
 cluster_client_config: /etc/paxos-twisted/cluster.yml
 cluster_client_certs: /etc/paxos-twisted/certs
 cluster_home: "{{ cluster_install_dir }}/{{ cluster_release.release }}"
-# Each application has a program for its clients: bankclient, kvclient, chatclient, auctionclient.
-cluster_client: "{{ cluster_application }}client"
+# What its clients type: bankclient, kvclient, chatclient, auctionclient, or paxosclient NAME.
+cluster_client: >-
+  {{ [cluster_application ~ 'client'] if cluster_application in ['bank', 'kv', 'chat', 'auction'] else ['paxosclient', cluster_application] }}
 # The files of cluster_certs that tell whom to trust.
 cluster_trust: "{{ ['ca.crt'] + (['ca.revoked'] if (cluster_certs ~ '/ca.revoked') is exists else []) }}"
