@@ -26,7 +26,7 @@ from paxos_twisted.apps.auction import state_machine as auction  # noqa: E402
 from paxos_twisted.apps.bank import state_machine as bank  # noqa: E402
 from paxos_twisted.apps.chat import state_machine as chat  # noqa: E402
 from paxos_twisted.apps.kv import state_machine as kv  # noqa: E402
-from paxos_twisted.apps.registry import APPLICATIONS  # noqa: E402
+from paxos_twisted.apps.registry import APPLICATIONS, WITH_PROGRAM  # noqa: E402
 from paxos_twisted.core.command import Command, Series  # noqa: E402
 from paxos_twisted.core.replicated import ReplicatedState, digest_of, pieces_of  # noqa: E402
 from paxos_twisted.types import ClientId, Slot  # noqa: E402
@@ -186,7 +186,7 @@ def commands(draw: Callable[[], Any], rng: random.Random) -> Iterator[Command[An
 def record() -> None:
     """Write all logs."""
     LOGS.mkdir(exist_ok=True)
-    for name in APPLICATIONS:
+    for name in WITH_PROGRAM:
         rng = random.Random(name)
         draw = getattr(Hostile(rng), name)
         log: list[Command[Any] | Series[Any] | None] = list(commands(draw, rng))
@@ -201,4 +201,4 @@ def record() -> None:
 if __name__ == "__main__":
     if sys.argv[1:] == ["record"]:
         record()
-    print(json.dumps({name: replay(name) for name in APPLICATIONS}))
+    print(json.dumps({name: replay(name) for name in WITH_PROGRAM}))

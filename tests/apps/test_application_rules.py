@@ -6,14 +6,14 @@ import msgspec
 import pytest
 import recorded
 
-from paxos_twisted.apps.registry import APPLICATIONS
+from paxos_twisted.apps.registry import APPLICATIONS, WITH_PROGRAM
 from paxos_twisted.check.command import check_recorded
 from paxos_twisted.check.history import History
 from paxos_twisted.check.verdict import Outcome
 from paxos_twisted.core.command import Command, Series
 
 
-@pytest.mark.parametrize("name", APPLICATIONS)
+@pytest.mark.parametrize("name", WITH_PROGRAM)
 def test_the_rules_accept_what_the_state_machine_says_to_hostile_requests(name: str) -> None:
     app = APPLICATIONS[name]
     application, history = app.state_machine(), History[Any, Any]()

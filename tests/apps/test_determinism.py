@@ -12,7 +12,7 @@ from paxos_twisted.apps.registry import APPLICATIONS
 
 ROOT = Path(__file__).parents[2] / "paxos_twisted"
 MODULES = [
-    *(f"apps/{name}/state_machine.py" for name in APPLICATIONS),
+    *sorted(str(file.relative_to(ROOT)) for file in ROOT.glob("apps/*/state_machine.py")),
     *(f"apps/{name}.py" for name in ("names",)),
     *(f"core/{name}.py" for name in ("replicated", "sessions", "table")),
 ]

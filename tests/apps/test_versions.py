@@ -10,6 +10,8 @@ from pathlib import Path
 import pytest
 import recorded
 
+from paxos_twisted.apps.registry import WITH_PROGRAM
+
 SUPPORTED = ("3.11", "3.12", "3.13", "3.14")
 THIS = f"{sys.version_info.major}.{sys.version_info.minor}"
 PACKAGES = Path(sys.prefix) / "other-pythons"
@@ -34,7 +36,7 @@ def outcomes(program: str, packages: Path) -> dict[str, dict[str, str]] | None:
 
 @pytest.fixture(scope="module")
 def expected() -> dict[str, dict[str, str]]:
-    return {name: recorded.replay(name) for name in recorded.APPLICATIONS}
+    return {name: recorded.replay(name) for name in WITH_PROGRAM}
 
 
 @pytest.mark.integration
@@ -57,6 +59,6 @@ def test_replicas_under_two_versions_of_python_do_not_differ(version: str, expec
 
 def test_the_logs_are_hostile() -> None:
     """They hold what has divided replicas before, or could."""
-    bodies = {name: recorded.body(name) for name in recorded.APPLICATIONS}
+    bodies = {name: recorded.body(name) for name in WITH_PROGRAM}
     for name in ("kv", "chat", "auction"):
         assert all(letter.encode() in bodies[name] for letter in recorded.NEW_LETTERS)

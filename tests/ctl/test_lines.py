@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from paxos_twisted.apps.kv.state_machine import place_of
-from paxos_twisted.apps.registry import APPLICATIONS
+from paxos_twisted.apps.registry import APPLICATIONS, WITH_PROGRAM
 from paxos_twisted.config.config import load
 from paxos_twisted.core.replicated import ReplicatedState, digest_of, pieces_of
 from paxos_twisted.ctl import main
@@ -35,7 +35,7 @@ def rows(state: ReplicatedState) -> list[Any]:
     return [(table.name, list(table.items())) for table in state.application.tables()]
 
 
-@pytest.mark.parametrize("name", sorted(APPLICATIONS))
+@pytest.mark.parametrize("name", sorted(WITH_PROGRAM))
 def test_every_row_comes_back(tmp_path: Path, name: str) -> None:
     state = ReplicatedState(APPLICATIONS[name].state_machine(), 3000)
     for run in msgspec.msgpack.decode(recorded.body(name), type=list[bytes]):

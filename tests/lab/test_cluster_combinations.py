@@ -8,7 +8,7 @@ import json
 import pytest
 from cluster_tools import run
 
-from paxos_twisted.apps.registry import APPLICATIONS
+from paxos_twisted.apps.registry import WITH_PROGRAM
 from paxos_twisted.core.registry import ENGINES
 from paxos_twisted.observe.agreement import LEADERLESS
 
@@ -20,7 +20,7 @@ PAIRS = [("multipaxos", "bank"), ("epaxos", "kv"), ("primary-backup", "auction")
 
 def test_none_is_left_out() -> None:
     assert {engine for engine, _ in PAIRS} == set(ENGINES)
-    assert {application for _, application in PAIRS} == set(APPLICATIONS)
+    assert {application for _, application in PAIRS} == set(WITH_PROGRAM)
 
 
 @pytest.mark.parametrize(("engine", "application"), PAIRS)

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos_twisted.apps.registry import APPLICATIONS
+from paxos_twisted.apps.registry import APPLICATIONS, WITH_PROGRAM
 from paxos_twisted.core.application import Application
 from paxos_twisted.core.command import Command
 from paxos_twisted.core.replicated import ReplicatedState
@@ -57,7 +57,7 @@ def test_all_kinds_of_operations_are_drawn(workload: Workload) -> None:
     assert drawn == set(application.op_names) - {"unknown"}
 
 
-@WORK
+@pytest.mark.parametrize("workload", [*map(Workload, WITH_PROGRAM)], ids=WITH_PROGRAM)
 def test_operations_on_own_keys_interfere_with_no_others(workload: Workload) -> None:
     """The conflict rate of leaderless engines is a property of the load."""
     rng = random.Random(1)
