@@ -33,18 +33,39 @@ CALLS = [
     "paxosctl config check",
     "paxosctl check-history history.jsonl",
     "paxosctl nonsense",
+    "paxosctl members",
+    "paxosctl users",
+    "paxosctl certs",
+    "paxosctl backup all.backup",
+    "paxoscluster demo --world simulated --seed 1 --requests 20 --output json",
 ]
+"""At a bank of three nodes."""
+
+OTHER_CALLS = {
+    "kv": ["kvclient put hello world", "kvclient get hello", "kvclient list h"],
+    "chat": ["chatclient --name ann post hall hello", "chatclient history hall", "chatclient rooms"],
+    "auction": ["auctionclient start lot open", "auctionclient --id ann bid 10 lot", "auctionclient auctions"],
+}
+"""At a single node, by its application."""
 
 
 def observed(folder: Path) -> dict[str, Any]:
-    """Each call, made in turn at one cluster in `folder`: its exit code, and the shape of what it printed."""
+    """Each call, made in turn at a cluster below `folder`: its exit code, and the shape of what it printed."""
+    found = _observed(folder / "bank", 1, CALLS)
+    for application, calls in OTHER_CALLS.items():
+        found |= _observed(folder / application, 0, calls)
+    return found
+
+
+def _observed(folder: Path, f: int, calls: list[str]) -> dict[str, Any]:
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PAXOS_") or "TEST" in name}
-    with LocalCluster.create(folder, f=1, more=calm.STEADY) as cluster:
+    folder.mkdir()
+    with LocalCluster.create(folder, f=f, application=folder.name, more=calm.STEADY) as cluster:
         environment |= {"PAXOS_CONFIG": str(cluster.config_path), "PAXOS_OUTPUT": "json"}
         cluster.start()
         cluster.wait_ready()
         found = {}
-        for call in CALLS:
+        for call in calls:
             program, *words = call.split()
             done = subprocess.run(
                 [*calm.program(program), *words],

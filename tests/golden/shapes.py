@@ -10,6 +10,7 @@ from paxos_twisted_client.auctionclient import cli as auctionclient
 from paxos_twisted_client.bankclient import cli as bankclient
 from paxos_twisted_client.chatclient import cli as chatclient
 from paxos_twisted_client.kvclient import cli as kvclient
+from paxos_twisted_client.paxosclient import cli as paxosclient
 
 from paxos_twisted.ctl.main import cli as paxosctl
 from paxos_twisted.lab.commands.main import cli as paxoscluster
@@ -21,6 +22,7 @@ PROGRAMS: dict[str, click.Command] = {
     "bankclient": bankclient,
     "chatclient": chatclient,
     "kvclient": kvclient,
+    "paxosclient": paxosclient,
     "paxoscluster": paxoscluster,
     "paxosctl": paxosctl,
     "paxossim": paxossim,
