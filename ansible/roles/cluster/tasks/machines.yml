@@ -21,8 +21,8 @@
       - {{ problem }}
       {% endfor %}
   vars:
-    cluster_found: "{{ dict(ansible_play_hosts_all | zip(ansible_play_hosts_all | map('extract', hostvars, 'cluster_machine'))) }}"
-    cluster_problems: "{{ cluster_found | machine_problems(groups['paxosnodes']) }}"
+    cluster_results: "{{ dict(ansible_play_hosts_all | zip(ansible_play_hosts_all | map('extract', hostvars, 'cluster_machine'))) }}"
+    cluster_problems: "{{ cluster_results | machine_problems(groups['paxosnodes']) }}"
   when: cluster_problems | length > 0
   run_once: true
   become: false
