@@ -16,6 +16,8 @@ import yaml
 COUNTS = (1, 3, 5, 7, 9)
 PYTHON_MIN = (3, 11)
 FREE_MB_MIN = 100
+PORT, HTTP_PORT = 7101, 7201
+"""As in roles/cluster/defaults, which Ansible does not show among the variables of other hosts."""
 SHARED = (
     *("cluster", "engine", "application", "profile", "alpha", "detector", "timeouts"),
     *("multipaxos", "epaxos", "primary_backup", "snapshot_every", "session_expiry", "state_mib", "security"),
@@ -36,7 +38,7 @@ HOST_NAME = re.compile(rf"(?![0-9.]+$){LABEL}(\.{LABEL})*")
 """As nodes and clients read it (paxos_twisted/address.py)."""
 
 
-def cluster_hosts(hostvars: Any, names: list[str], port: int, http_port: int) -> dict[str, dict[str, Any]]:
+def cluster_hosts(hostvars: Any, names: list[str]) -> dict[str, dict[str, Any]]:
     """Where each host is. `hostvars` is Ansible's; hosts may have ports of their own."""
     found = {}
     for name in names:
@@ -44,8 +46,8 @@ def cluster_hosts(hostvars: Any, names: list[str], port: int, http_port: int) ->
         found[name] = {
             "address": variables.get("ansible_host", name),
             "id": variables.get("paxosnode_id", 0),
-            "port": variables.get("cluster_port", port),
-            "http_port": variables.get("cluster_http_port", http_port),
+            "port": variables.get("cluster_port", PORT),
+            "http_port": variables.get("cluster_http_port", HTTP_PORT),
         }
     return found
 

@@ -62,6 +62,13 @@ HOSTS = {
 GROUPS = {"paxosnodes": ["node1", "node2", "node3"], "monitoring": ["monitor"], "clients": ["monitor"]}
 
 
+def test_the_port_of_one_host_is_not_that_of_the_others() -> None:
+    defaults = yaml.safe_load((ANSIBLE / "roles/cluster/defaults/main.yml").read_text())
+    hosts = paxos.cluster_hosts({"one": {"cluster_port": 7000}, "other": {}}, ["one", "other"])
+    assert [one["port"] for one in hosts.values()] == [7000, defaults["cluster_port"]]
+    assert hosts["one"]["http_port"] == defaults["cluster_http_port"]
+
+
 def test_a_good_inventory_has_no_problems() -> None:
     assert paxos.inventory_problems(HOSTS, GROUPS, ROLES) == []
 

@@ -1,6 +1,6 @@
 ---
 # What follows from the inventory. Not to be set.
-cluster_hosts_known: "{{ hostvars | cluster_hosts(groups['all'], cluster_port, cluster_http_port) }}"
+cluster_hosts_known: "{{ hostvars | cluster_hosts(groups['all']) }}"
 cluster_nodes_known: "{{ groups['paxosnodes'] | cluster_nodes(cluster_hosts_known) }}"
 cluster_unit: paxosnode.service
 cluster_node_config: /etc/paxosnode/cluster.yml
