@@ -2,7 +2,7 @@
 # Who leads, who is ready, how far everybody is, and which alerts fire. Changes nothing.
 
 - name: Look at the cluster
-  hosts: paxosnodes:clients
+  hosts: all
   gather_facts: false
   become: true
   tasks:
@@ -40,7 +40,7 @@
       register: status_alerts
       failed_when: false
       check_mode: false
-      ignore_unreachable: true
+      when: hostvars[groups['monitoring'] | first].status_machine.facts is defined
       run_once: true
       delegate_to: "{{ groups['monitoring'] | first }}"
 

@@ -26,7 +26,8 @@
       - {{ problem }}
       {% endfor %}
   vars:
-    cluster_configs: "{{ dict(cluster_found.keys() | zip(cluster_found.values() | map(attribute='config'))) }}"
+    cluster_with_data: "{{ cluster_found | dict2items | selectattr('value.data.has_log') }}"
+    cluster_configs: "{{ dict(cluster_with_data | map(attribute='key') | zip(cluster_with_data | map(attribute='value.config'))) }}"
     cluster_problems: >-
       {{ lookup('ansible.builtin.template', 'cluster.yml.j2') | change_problems(cluster_configs, deploy_stop_all | default(false) | bool, cluster_anew)
          + (cluster_found | start_problems(paxosnode_first_start | default([]), cluster_ids, replace_node | default('')))
