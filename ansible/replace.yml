@@ -46,17 +46,27 @@
       failed_when: false
       check_mode: false
 
+    # After a rescue they are fewer than the inventory names.
+    - name: Ask it who the members are
+      ansible.builtin.command:
+        argv: [/usr/local/bin/paxosctl, --config, "{{ cluster_node_config }}", --output, json, members]
+      register: replace_members
+      changed_when: false
+      check_mode: false
+      when: replace_ready.status == 200 and inventory_hostname != replace_node
+
     - name: Check that the others can go on
       ansible.builtin.assert:
-        that: replace_others | int > groups['paxosnodes'] | length // 2
+        that: replace_told | length > replace_count | int // 2
         quiet: true
         fail_msg: >-
-          Without {{ replace_node }}, {{ replace_others }} of {{ groups['paxosnodes'] | length }} nodes serve. A majority must, to let a
+          Without {{ replace_node }}, {{ replace_told | length }} of {{ replace_count }} members serve. A majority must, to let a
           new node in. Nothing was touched. Start the others, or see "When most nodes are lost" in docs/running.md.
       vars:
-        replace_others: >-
-          {{ groups['paxosnodes'] | reject('equalto', replace_node) | map('extract', hostvars, ['replace_ready', 'status'])
-             | select('equalto', 200) | length }}
+        replace_told: >-
+          {{ groups['paxosnodes'] | map('extract', hostvars, 'replace_members') | selectattr('stdout', 'defined')
+             | map(attribute='stdout') | map('from_json') }}
+        replace_count: "{{ (replace_told[0].members if replace_told | length > 0 else groups['paxosnodes']) | length }}"
       run_once: true
 
 - name: Put its old data aside

@@ -6,8 +6,9 @@ Each check returns a list of sentences, one for each thing that is wrong, that s
 import base64
 import difflib
 import ipaddress
+import json
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -164,8 +165,8 @@ def change_problems(wanted: str, found: Mapping[str, str], stop_all: bool, anew:
     if stop_all:
         return []
     return [
-        f"this changes what must be equal on all nodes at all times: {listed}. Nodes that differ in it refuse "
-        f"each other, so all must stop for it: say -e deploy_stop_all=yes, or undo the change in the inventory"
+        f"this changes what all nodes must agree on: {listed}. All must stop for it: say -e deploy_stop_all=yes, "
+        f"or undo the change in the inventory"
     ]
 
 
@@ -177,9 +178,9 @@ def changes_members(nodes: Mapping[str, Mapping[str, Any]], wanted: str) -> bool
     return bool(old) and (len(old) < len(nodes) or any(differ))
 
 
-def moves_half(nodes: Mapping[str, Mapping[str, Any]], wanted: str) -> bool:
-    """Whether so many get another address that the rest are no majority. The arguments: as for `changes_members`."""
-    after = _addresses(yaml.safe_load(wanted))
+def moves_half(nodes: Mapping[str, Mapping[str, Any]], wanted: str, anew: Collection[int] = ()) -> bool:
+    """Whether so many get another address that the rest are no majority. `anew`: nodes that are replaced, not moved."""
+    after = {node: address for node, address in _addresses(yaml.safe_load(wanted)).items() if node not in anew}
     return any(
         2 * sum(after.get(node, address) != address for node, address in before.items()) >= len(before) > 0
         for before in map(_addresses, _files(nodes))
@@ -218,11 +219,15 @@ def start_problems(
     for host in allowed.intersection(full):
         problems.append(f"{host}: has a log already; take it out of paxosnode_first_start")
     missing = [host for host in empty if host not in {*allowed, replaced} and ids[host] in members]
-    if full and missing:
-        first = missing[0]
+    if full and len(missing) == 1:
         problems.append(
             f"{_have(missing)} no data, but {_have(full)}. Is its disk mounted? If it is lost, type: "
-            f"ansible-playbook replace.yml -e replace_node={first}"
+            f"ansible-playbook replace.yml -e replace_node={missing[0]}"
+        )
+    elif full and missing:
+        problems.append(
+            f"{_have(missing)} no data, but {_have(full)}. Are their disks mounted? If they are new or lost, type: "
+            f"ansible-playbook scale.yml -e '{json.dumps({'paxosnode_first_start': missing})}'"
         )
     return problems
 
@@ -345,7 +350,7 @@ def _machine(facts: Mapping[str, Any], is_node: bool) -> list[str]:
             f"has Python {version} as {facts['python_executable']}, and 3.11 is needed; install a newer one and "
             f"name it in ansible_python_interpreter"
         )
-    if facts["loopback"]:
+    if is_node and facts["loopback"]:
         problems.append(
             f"takes {facts['loopback']} for its loopback address, where no other machine reaches it; correct its "
             f"/etc/hosts, or write its address as ansible_host"

@@ -220,6 +220,7 @@ def test_a_changed_port_needs_all_nodes_to_stop_and_a_change_of_members(kind: st
     nodes = {"node1": {"data": {"has_log": True}, "config": CLUSTER}}
     assert paxos.changes_members(nodes, wanted)
     assert paxos.moves_half(nodes, wanted) == (kind == "address")
+    assert not paxos.moves_half(nodes, wanted, [2, 3])
     assert not paxos.moves_half(nodes, CLUSTER.replace(f"1:{port}", "1:7000"))
 
 
@@ -302,6 +303,12 @@ def test_a_node_without_data_begins_anew_only_when_it_is_said() -> None:
     (problem,) = paxos.start_problems(with_data("node1", "node3"), [], IDS)
     assert problem.startswith("node2 has no data, but node1 and node3 have.")
     assert problem.endswith("ansible-playbook replace.yml -e replace_node=node2")
+
+
+def test_several_nodes_without_data_are_told_a_way_that_works() -> None:
+    (problem,) = paxos.start_problems(with_data("node1"), [], IDS)
+    assert problem.endswith("""scale.yml -e '{"paxosnode_first_start": ["node2", "node3"]}'""")
+    assert paxos.start_problems(with_data("node1"), ["node2", "node3"], IDS) == []
 
 
 def test_a_new_member_has_no_data_and_nobody_wonders() -> None:

@@ -33,14 +33,12 @@
          + (cluster_found | start_problems(paxosnode_first_start | default([]), cluster_ids, replace_node | default('')))
          + ([] if paxosnode_backup | default('') | length > 0 else cluster_machines | founding_problems(groups['paxosnodes'], cluster_name | string)) }}
     cluster_machines: "{{ dict(groups['all'] | zip(groups['all'] | map('extract', hostvars, ['cluster_machine', 'facts']) | map('default', none))) }}"
-    cluster_anew: >-
-      {{ cluster_nodes_known | selectattr('host', 'in', paxosnode_first_start | default([]) + [replace_node | default('')]) | map(attribute='id') }}
     cluster_ids: "{{ cluster_nodes_known | items2dict(key_name='host', value_name='id') }}"
   when: cluster_problems | length > 0
   run_once: true
 
 - name: Check that the nodes can move at once
-  when: cluster_found | moves_half(lookup('ansible.builtin.template', 'cluster.yml.j2'))
+  when: cluster_found | moves_half(lookup('ansible.builtin.template', 'cluster.yml.j2'), cluster_anew)
   run_once: true
   block:
     - name: Ask whether the members have ever changed

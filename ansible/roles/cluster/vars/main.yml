@@ -14,3 +14,6 @@ cluster_client: >-
   {{ [cluster_application ~ 'client'] if cluster_application in ['bank', 'kv', 'chat', 'auction'] else ['paxosclient', cluster_application] }}
 # The files of cluster_certs that tell whom to trust.
 cluster_trust: "{{ ['ca.crt'] + (['ca.revoked'] if (cluster_certs ~ '/ca.revoked') is exists else []) }}"
+# The ids of nodes that begin with an empty disk, although others have data.
+cluster_anew: >-
+  {{ cluster_nodes_known | selectattr('host', 'in', paxosnode_first_start | default([]) + [replace_node | default('')]) | map(attribute='id') }}
