@@ -164,8 +164,8 @@ def test_a_history_says_itself_which_application_it_is_of(tmp_path: Path, op: st
 
 def test_a_history_that_no_model_knows_is_not_taken_for_the_banks(tmp_path: Path) -> None:
     path = tmp_path / "history.jsonl"
-    path.write_text('{"type":"invoke","time":1,"process":0,"client":5,"seq":1,"op":{"kind":"add","name":"visits"}}\n')
-    with pytest.raises(HistoryError, match=r'knows the operation {"kind":"add".*}; there are bank, kv, chat, auction'):
+    path.write_text('{"type":"invoke","time":1,"process":0,"client":5,"seq":1,"op":{"kind":"fly","name":"visits"}}\n')
+    with pytest.raises(HistoryError, match=r'knows the operation {"kind":"fly".*}; there are bank, kv, chat, auction'):
         model_of([path])
 
 
