@@ -7,14 +7,9 @@
 #   ansible-playbook backup.yml -e backup_folder=/mnt/elsewhere -e backup_calendar=hourly -e backup_keep=48
 
 - name: Check the inventory
-  hosts: all
-  gather_facts: false
-  any_errors_fatal: true
-  tasks:
-    - name: Check the inventory
-      ansible.builtin.include_role:
-        name: cluster
-        tasks_from: inventory
+  ansible.builtin.import_playbook: check_inventory.yml
+  vars:
+    preflight_required_hosts: ["clients[0]"]
 
 - name: Back up
   hosts: clients[0]

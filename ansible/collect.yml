@@ -4,6 +4,11 @@
 #
 #   ansible-playbook collect.yml -e collect_since=-1h
 
+- name: Check the inventory
+  ansible.builtin.import_playbook: check_inventory.yml
+  vars:
+    preflight_strict: false
+
 - name: Collect
   hosts: all
   gather_facts: false

@@ -4,6 +4,11 @@
 #   ansible-playbook destroy.yml -e confirm=yes
 #   ansible-playbook destroy.yml -e confirm=yes -e destroy_packages=yes   also the Debian packages that deploy.yml installed
 
+- name: Check the inventory
+  ansible.builtin.import_playbook: check_inventory.yml
+  vars:
+    preflight_strict: false
+
 - name: Ask
   hosts: all
   gather_facts: false

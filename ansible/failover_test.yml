@@ -6,6 +6,11 @@
 #   ansible-playbook failover_test.yml
 #   ansible-playbook failover_test.yml -e crash_test_scenarios=leader-killed,power-cut
 
+- name: Check the inventory
+  ansible.builtin.import_playbook: check_inventory.yml
+  vars:
+    preflight_required_hosts: [paxosnodes]
+
 - name: Check what is wanted
   hosts: all
   gather_facts: false

@@ -3,15 +3,7 @@
 # upgrade.yml begin with it.
 
 - name: Check the inventory
-  hosts: all
-  gather_facts: false
-  any_errors_fatal: true
-  tags: [always]
-  tasks:
-    - name: Check the inventory
-      ansible.builtin.include_role:
-        name: cluster
-        tasks_from: inventory
+  ansible.builtin.import_playbook: check_inventory.yml
 
 # Without any_errors_fatal: a machine that cannot be reached is to be told in a sentence, together with all others.
 - name: Check the machines

@@ -4,16 +4,16 @@
 #
 #   ansible-playbook renew.yml
 
-- name: Check the inventory and the machines
+- name: Check the inventory
+  ansible.builtin.import_playbook: check_inventory.yml
+  vars:
+    preflight_required_hosts: [paxosnodes]
+
+- name: Check the machines
   hosts: all
   gather_facts: false
   become: true
   tasks:
-    - name: Check the inventory
-      ansible.builtin.include_role:
-        name: cluster
-        tasks_from: inventory
-
     - name: Check the machines
       ansible.builtin.include_role:
         name: cluster

@@ -5,16 +5,16 @@
 #
 #   ansible-playbook replace.yml -e replace_node=node2
 
-- name: Check the inventory and the machines
+- name: Check the inventory
+  ansible.builtin.import_playbook: check_inventory.yml
+  vars:
+    preflight_required_hosts: ["{{ replace_node if replace_node | default('') in groups['paxosnodes'] else 'paxosnodes' }}"]
+
+- name: Check the machines
   hosts: all
   gather_facts: false
   become: true
   tasks:
-    - name: Check the inventory
-      ansible.builtin.include_role:
-        name: cluster
-        tasks_from: inventory
-
     - name: Check which node is meant
       ansible.builtin.assert:
         that: replace_node | default('') in groups['paxosnodes']

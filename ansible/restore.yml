@@ -8,16 +8,9 @@
 # To bring a backup back for good, give it to machines that have no data: ansible-playbook deploy.yml -e paxosnode_backup=FILE
 
 - name: Check the inventory
-  hosts: all
-  gather_facts: false
-  any_errors_fatal: true
-  tasks:
-    - name: Check the inventory
-      ansible.builtin.include_role:
-        name: cluster
-        tasks_from: inventory
-      # backup.yml has done it, and knows more by now than an inventory may say.
-      when: hostvars[(groups['clients'] | default(groups['all'], true))[0]].backup_said is not defined
+  ansible.builtin.import_playbook: check_inventory.yml
+  vars:
+    preflight_required_hosts: ["clients[0]"]
 
 - name: Try the newest backup
   hosts: clients[0]

@@ -5,14 +5,9 @@
 #   ansible-playbook rolling_restart.yml
 
 - name: Check the inventory
-  hosts: all
-  gather_facts: false
-  any_errors_fatal: true
-  tasks:
-    - name: Check the inventory
-      ansible.builtin.include_role:
-        name: cluster
-        tasks_from: inventory
+  ansible.builtin.import_playbook: check_inventory.yml
+  vars:
+    preflight_required_hosts: [paxosnodes, clients]
 
 - name: Note the time on each node
   hosts: paxosnodes

@@ -6,14 +6,9 @@
 #   ansible-playbook scale.yml
 
 - name: Check the inventory
-  hosts: all
-  gather_facts: false
-  any_errors_fatal: true
-  tasks:
-    - name: Check the inventory
-      ansible.builtin.include_role:
-        name: cluster
-        tasks_from: inventory
+  ansible.builtin.import_playbook: check_inventory.yml
+  vars:
+    preflight_required_hosts: [paxosnodes]
 
 - name: Begin a load
   hosts: clients

@@ -1,6 +1,12 @@
 ---
 # Who leads, who is ready, how far everybody is, and which alerts fire. Changes nothing.
 
+- name: Check the inventory
+  ansible.builtin.import_playbook: check_inventory.yml
+  vars:
+    preflight_required_hosts: [clients]
+    preflight_strict: false
+
 - name: Look at the cluster
   hosts: all
   gather_facts: false

@@ -6,6 +6,11 @@
 #   ansible-playbook upgrade.yml -e cluster_source=/somewhere/else   another version than this one; also the last one
 #   ansible-playbook upgrade.yml -e upgrade_for_good=yes             use what is new in it: then there is no way back
 
+- name: Check the inventory
+  ansible.builtin.import_playbook: check_inventory.yml
+  vars:
+    preflight_required_hosts: [paxosnodes, clients]
+
 - name: Install and configure
   ansible.builtin.import_playbook: prepare.yml
 

@@ -15,6 +15,7 @@ from typing import Any
 import yaml
 
 COUNTS = (1, 3, 5, 7, 9)
+PLACEHOLDER = "CHANGE_ME"
 PYTHON_MIN = (3, 11)
 FREE_MB_MIN = 100
 PORT, HTTP_PORT = 7101, 7201
@@ -60,6 +61,15 @@ def with_variables(hosts: Mapping[str, Mapping[str, Any]], hostvars: Any) -> dic
         variables = hostvars[name]
         found[name] = {**about, "variables": {key: variables.get(key) for key in variables if "_" in key}}
     return found
+
+
+def unconfigured_inventory_problem(hosts: Mapping[str, Mapping[str, Any]], groups: Mapping[str, list[str]]) -> str:
+    """Return an error message if the inventory has no nodes or still has placeholders, otherwise ""."""
+    if not groups.get("paxosnodes"):
+        return "The inventory has no hosts in the paxosnodes group."
+    if unedited := [name for name, host in hosts.items() if host["address"] == PLACEHOLDER]:
+        return f"ansible_host is still {PLACEHOLDER} for {_listed(unedited)}."
+    return ""
 
 
 def inventory_problems(
@@ -264,7 +274,7 @@ def _address_problems(hosts: Mapping[str, Mapping[str, Any]]) -> list[str]:
     places: dict[str, str] = {}
     for host, known in hosts.items():
         address = str(known["address"])
-        if address in ("", "CHANGE_ME") or not (_is_ip(address) or HOST_NAME.fullmatch(address)):
+        if address in ("", PLACEHOLDER) or not (_is_ip(address) or HOST_NAME.fullmatch(address)):
             problems.append(f"{host}: ansible_host is {address!r}; write the address or name of the machine")
             continue
         if _is_ip(address) and ipaddress.ip_address(address).is_loopback and len(hosts) > 1:
@@ -458,6 +468,7 @@ class FilterModule:
         return {
             "cluster_hosts": cluster_hosts,
             "with_variables": with_variables,
+            "unconfigured_inventory_problem": unconfigured_inventory_problem,
             "inventory_problems": inventory_problems,
             "machine_problems": machine_problems,
             "cluster_nodes": cluster_nodes,

@@ -48,12 +48,12 @@ def program(name: str) -> str:
     return found
 
 
-def run(*words: str, code: int) -> str:
+def run(*words: str, code: int, cwd: Path = ANSIBLE) -> str:
     environ = {**os.environ, "ANSIBLE_NOCOLOR": "1", "NO_COLOR": "1", "PYTHONWARNINGS": ""}
     environ["PATH"] = f"{Path(words[0]).parent}{os.pathsep}{os.environ.get('PATH', '')}"
     done = subprocess.run(
         ["nice", *words],  # the virtual machines, which work meanwhile, take longer
-        cwd=ANSIBLE,
+        cwd=cwd,
         env=environ,
         stdin=subprocess.DEVNULL,
         capture_output=True,
@@ -148,13 +148,6 @@ def test_every_playbook_is_understood_with_every_inventory() -> None:
     words = (program("ansible-playbook"), "--syntax-check")
     for inventory in sorted(path.name for path in (ANSIBLE / "inventories").iterdir()):
         run(*words, "-i", f"inventories/{inventory}", *PLAYBOOKS, code=0)
-
-
-@pytest.mark.lab
-def test_an_inventory_that_nobody_has_edited_is_refused() -> None:
-    output = run(program("ansible-playbook"), "deploy.yml", code=2)
-    assert "The inventory" in output and "cannot be used. Nothing was touched." in output
-    assert output.count("ansible_host is 'CHANGE_ME'; write the address or name of the machine") >= 4
 
 
 @pytest.mark.lab

@@ -1,0 +1,45 @@
+---
+# Validate the inventory and --limit without connecting to any host. Every other playbook imports this one first, because
+# Ansible itself exits with status 0 when no host matches.
+#
+#   ansible-playbook check_inventory.yml
+#
+# The importing playbook may set:
+#
+#   preflight_required_hosts   Host patterns. Each must match a host that --limit selects.
+#   preflight_strict           Whether to validate group sizes, node IDs, addresses and role variables. The default is true.
+
+# The implicit localhost makes this play run even if the inventory is empty. --limit can exclude localhost too, and in that
+# case only the host pattern itself can raise the error.
+- name: Check the inventory
+  hosts: "{{ 'all' if groups['all'] else 'localhost' if ansible_limit is not defined else undef('The inventory is empty, so --limit matches no hosts.') }}"
+  gather_facts: false
+  any_errors_fatal: true
+  tags: [always]
+  tasks:
+    - name: Check that there are hosts to run on
+      ansible.builtin.fail:
+        msg: |-
+          {{ preflight_problem }}
+          Inventory: {{ ansible_inventory_sources | join(', ') }}
+          To use your own hosts, edit ansible/inventories/lab/hosts.yml or pass another inventory with -i.
+          To use the virtual lab, run `make lab`, then pass -i {{ (playbook_dir ~ '/inventories/virtual') | relpath }}
+      vars:
+        preflight_problem: "{{ hostvars | cluster_hosts(groups['all']) | unconfigured_inventory_problem(groups) }}"
+      when: preflight_problem | length > 0
+      run_once: true
+
+    - name: Validate the inventory
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: inventory
+      when: preflight_strict | default(true) | bool
+
+    - name: Check that the required hosts are selected
+      ansible.builtin.fail:
+        msg: >-
+          This playbook needs a host that matches '{{ item }}', but
+          {{ '--limit ' ~ ansible_limit ~ ' selects' if ansible_limit is defined else 'the inventory has' }} none.
+      loop: "{{ preflight_required_hosts | default([]) }}"
+      when: query('ansible.builtin.inventory_hostnames', item) | intersect(ansible_play_hosts_all) | length == 0
+      run_once: true

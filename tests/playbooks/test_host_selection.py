@@ -1,0 +1,74 @@
+"""Playbooks run from both supported directories, and fail when there are no hosts to run on."""
+
+import configparser
+from pathlib import Path
+
+import pytest
+from test_playbooks import ANSIBLE, PLAYBOOKS, program, read, run
+
+ROOT = ANSIBLE.parent
+
+
+def run_playbook(*args: str, code: int, cwd: Path = ANSIBLE) -> str:
+    """Run ansible-playbook and return its output with whitespace normalized."""
+    return " ".join(run(program("ansible-playbook"), *args, code=code, cwd=cwd).split())
+
+
+def test_both_ansible_configs_are_equivalent() -> None:
+    def load_config(directory: Path) -> dict[str, dict[str, str]]:
+        config = configparser.ConfigParser()
+        config.read(directory / "ansible.cfg")
+        for key in ("inventory", "roles_path", "library", "filter_plugins"):
+            config["defaults"][key] = str(directory / config["defaults"][key])
+        return {name: dict(section) for name, section in config.items()}
+
+    assert load_config(ROOT) == load_config(ANSIBLE)
+
+
+@pytest.mark.parametrize("name", PLAYBOOKS)
+def test_every_playbook_checks_the_inventory_first(name: str) -> None:
+    while imported := read(ANSIBLE / name)[0].get("ansible.builtin.import_playbook"):
+        name = imported
+    assert name == "check_inventory.yml"
+
+
+@pytest.mark.lab
+@pytest.mark.parametrize(("cwd", "prefix"), [(ROOT, "ansible/"), (ANSIBLE, "")], ids=["root", "ansible"])
+def test_unedited_inventory_suggests_the_virtual_lab(cwd: Path, prefix: str) -> None:
+    output = run_playbook(f"{prefix}deploy.yml", code=2, cwd=cwd)
+    assert "ansible_host is still CHANGE_ME for node1, node2, node3 and monitor" in output
+    assert f"run `make lab`, then pass -i {prefix}inventories/virtual" in output
+    output = run_playbook(f"{prefix}check_inventory.yml", "-i", f"{prefix}inventories/virtual", code=0, cwd=cwd)
+    assert "WARNING" not in output
+    assert "localhost" not in output.partition("PLAY RECAP")[2]
+
+
+@pytest.mark.lab
+@pytest.mark.parametrize(
+    ("inventory", "args", "code", "message"),
+    [
+        pytest.param("all: {}", [], 2, "no hosts in the paxosnodes group", id="empty"),
+        pytest.param("all: {}", ["--tags", "prepare"], 2, "no hosts in the paxosnodes group", id="empty with tags"),
+        pytest.param("all: {}", ["--limit", "node1"], 4, "The inventory is empty", id="empty with a limit"),
+        pytest.param("web: {hosts: {web1: {}}}", [], 2, "no hosts in the paxosnodes group", id="no nodes"),
+        pytest.param("all: {hosts: [", [], 1, "failed to parse inventory", id="unparsable"),
+    ],
+)
+def test_unusable_inventory_fails(tmp_path: Path, inventory: str, args: list[str], code: int, message: str) -> None:
+    (tmp_path / "hosts.yml").write_text(inventory)
+    assert message in run_playbook("failover_test.yml", "-i", str(tmp_path / "hosts.yml"), *args, code=code)
+
+
+@pytest.mark.lab
+@pytest.mark.parametrize(
+    ("command", "limit", "pattern"),
+    [
+        ("backup.yml", "node1", "clients[0]"),
+        ("rolling_restart.yml", "monitor", "paxosnodes"),
+        ("replace.yml -e replace_node=node2", "node1", "node2"),
+    ],
+)
+def test_limit_that_leaves_nothing_to_do_fails(command: str, limit: str, pattern: str) -> None:
+    output = run_playbook(*command.split(), "-i", "inventories/virtual", "--limit", limit, code=2)
+    assert f"needs a host that matches '{pattern}', but --limit {limit} selects none" in output
+    assert output.count("PLAY [") == 1
