@@ -1,7 +1,7 @@
 # Everything a person or a CI job does with this repository. `make` lists it.
 
-SHELL := /bin/bash
-.SHELLFLAGS := -euo pipefail -c
+# macOS ships GNU Make 3.81, which ignores .SHELLFLAGS, and BSD versions of sed and env.
+SHELL := /bin/bash -euo pipefail
 .DEFAULT_GOAL := help
 MAKEFLAGS += --no-builtin-rules
 
@@ -17,7 +17,10 @@ ENGINES ?=
 
 VENV := .venv
 BIN := $(VENV)/bin
+# Stamp files: READY provides the package and its runtime dependencies, DEV adds the test tools, and .lab adds Ansible.
 READY := $(VENV)/.ready
+DEV := $(VENV)/.dev
+CPUS := $$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 PIP := $(BIN)/python -m pip --disable-pip-version-check --no-input
 # Where this is set, as in many containers, every program compiles its modules anew, and pytest all tests: 10 s a process.
 export PYTHONDONTWRITEBYTECODE :=
@@ -26,10 +29,19 @@ export PYTHONDONTWRITEBYTECODE :=
 
 help: ## list these commands
 	@echo "make demo   is the place to start: a bank that survives the death of its leader. All commands:"
-	@sed -nE 's/^([a-z-]+):[^#]*## (.*)/  make \1\t\2/p' $(firstword $(MAKEFILE_LIST)) | expand -t 18
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-10s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
 
-setup: $(READY) ## make .venv with the package and all tools in it (every other command does this first)
+setup: $(VENV)/.all ## install everything into .venv, including Ansible (other commands install only what they need)
 	@echo "Ready. The programs are in $(BIN); to call them by their names: source $(BIN)/activate"
+
+# Install the package in editable mode; $(1) is "." with optional extras. Where env supports it, the console scripts
+# block SIGINT until Python can exit without a traceback (see paxos_twisted/programs.py).
+define install_package
+$(PIP) install --quiet --editable '$(1)'
+if /usr/bin/env --block-signal=INT true 2>/dev/null; then \
+  sed -i '1s|^#!/|#!/usr/bin/env -S --block-signal=INT /|' $$(grep -ls paxos_twisted.programs $(BIN)/*); \
+fi
+endef
 
 # The stamp is written last, so a set-up that was interrupted is done again. Source files are used in place (an editable
 # install); only pyproject.toml can make the environment stale.
@@ -46,14 +58,25 @@ $(READY): pyproject.toml
 	    exit 1; \
 	  fi; \
 	fi
-	@echo "Setting up $(VENV) (once; about a minute) ..."
+	@echo "Setting up $(VENV) (first run only) ..."
 	@$(BIN)/python -m pip --version >/dev/null 2>&1 || $(PYTHON) -m venv --clear $(VENV)
 	@$(PIP) install --quiet --upgrade 'pip>=25.1'
-	@$(PIP) install --quiet --editable . --group dev
-	@# Ctrl-C waits until Python can end without a traceback, see paxos_twisted/programs.py.
-	@! env --block-signal=INT true 2>/dev/null \
-	  || sed -i '1s|^#!/|#!/usr/bin/env -S --block-signal=INT /|' $$(grep -l paxos_twisted.programs $(BIN)/*)
+	@$(call install_package,.)
 	@$(BIN)/python -m compileall -q paxos_twisted client # also for programs that are not started by make
+	@touch $@
+
+$(DEV): $(READY)
+	@echo "Installing the development tools ..."
+	@$(PIP) install --quiet --group dev
+	@touch $@
+
+$(VENV)/.lab: $(READY)
+	@echo "Installing Ansible ..."
+	@$(call install_package,.[ansible])
+	@touch $@
+
+$(VENV)/.all: $(DEV) $(VENV)/.lab
+	@$(PIP) install --quiet --group lab
 	@touch $@
 
 demo: $(READY) ## three nodes, a client, and the leader killed in the middle: watch what happens (10 seconds)
@@ -61,23 +84,29 @@ demo: $(READY) ## three nodes, a client, and the leader killed in the middle: wa
 
 # Tests of clusters mostly wait, so there is one worker more than processors. pytest stands last, so that its closing
 # lines end the output: what was skipped and why (-ra), then the counts.
-PYTEST := $(BIN)/pytest -n $$(($$(nproc) + 1)) --dist loadfile --no-loadscope-reorder --durations 10 --ignore tests/playbooks
+PYTEST := $(BIN)/pytest -n $$(($(CPUS) + 1)) --dist loadfile --no-loadscope-reorder --durations 10 --ignore tests/playbooks
 test: lint ## lint, types, unit, integration and simulation tests (10 minutes)
 	@$(PYTEST) -m 'not long'
 
-test-long: $(READY) ## the long tests: all mutants, more seeds, soaks of real processes (4 minutes)
+test-long: $(DEV) ## the long tests: all mutants, more seeds, soaks of real processes (4 minutes)
 	@$(PYTEST) -m long
 
-test-lab: $(VENV)/.lab ## check the playbooks, and run them on virtual machines if root and packages are there (9 to 12 minutes)
+test-lab: $(VENV)/.all ## check the playbooks, and run them on virtual machines if root and packages are there (9 to 12 minutes)
 	@$(BIN)/pytest -n 2 --dist loadfile --durations 10 tests/playbooks
 
-test-pages: $(VENV)/.lab ## type what the pages say about machines, on virtual ones (13 minutes)
+test-pages: $(VENV)/.all ## type what the pages say about machines, on virtual ones (13 minutes)
 	@$(BIN)/pytest tests/playbooks/pages_on_machines.py
 
-unit: $(READY) ## only the tests that open no port and start no process
+.PHONY: test-conda
+test-conda: ## run the demo on conda-forge's Python 3.14, which lacks some Linux calls (needs micromamba)
+	@scratch=$$(mktemp -d); trap 'rm -rf "$$scratch"' EXIT; \
+	  micromamba create --quiet --yes --prefix "$$scratch/conda" --override-channels --channel conda-forge python=3.14; \
+	  $(MAKE) --no-print-directory demo PYTHON="$$scratch/conda/bin/python" VENV="$$scratch/venv"
+
+unit: $(DEV) ## only the tests that open no port and start no process
 	@$(BIN)/pytest -m 'not integration and not simulation and not lab'
 
-lint: $(READY) ## style, format and types
+lint: $(DEV) ## style, format and types
 	@$(BIN)/ruff check .
 	@$(BIN)/ruff format --check .
 	@$(BIN)/mypy
@@ -88,7 +117,7 @@ sim: $(READY) ## simulate whole clusters under faults, one run a seed (make sim 
 mutants: $(READY) ## switch off safety rules one at a time, and show that the simulator notices each
 	@$(BIN)/paxossim mutants --all
 
-golden: $(READY) ## record anew what tests/golden holds: help texts, output, digests of simulated runs (2 minutes)
+golden: $(DEV) ## record anew what tests/golden holds: help texts, output, digests of simulated runs (2 minutes)
 	@PYTHONPATH=tests $(BIN)/python -m golden
 
 soak: $(READY) ## kill, freeze and restart real nodes under load (make soak ROUNDS=1000)
@@ -100,10 +129,10 @@ bench: $(VENV)/.bench $(VENV)/.peers ## our cluster beside etcd, ZooKeeper and P
 alone: $(VENV)/.bench ## throughput, round-trip times and CPU per command of our cluster alone
 	@$(BIN)/python -m benchmarks.versus --systems ours --quick
 
-engines: $(READY) ## Multi-Paxos beside EPaxos: conflicts, thrifty sending, five sites on three continents (ENGINES=--quick)
+engines: $(DEV) ## Multi-Paxos beside EPaxos: conflicts, thrifty sending, five sites on three continents (ENGINES=--quick)
 	@$(BIN)/python -m benchmarks.engines $(ENGINES)
 
-$(VENV)/.bench: $(READY)
+$(VENV)/.bench: $(DEV)
 	@$(PIP) install --quiet --group bench
 	@touch $@
 
@@ -117,25 +146,20 @@ $(VENV)/.peers: $(READY) $(wildcard $(PINNED)/*/*)
 	  || echo "ZooKeeper cannot be fetched here." >&2; fi
 	@touch $@
 
-fuzz: $(READY) ## feed hostile bytes to every door of a node (make fuzz INPUTS=100000000)
+fuzz: $(DEV) ## feed hostile bytes to every door of a node (make fuzz INPUTS=100000000)
 	@PYTHONPATH=tests $(BIN)/python tests/net/doors.py $(INPUTS)
-
-# A virtual environment has its own pip, which the playbooks build wheels with.
-$(VENV)/.lab: $(READY)
-	@$(PIP) install --quiet --group lab
-	@touch $@
 
 pictures: $(VENV)/.docs ## draw the pictures of the client programs anew, from real sessions (1 minute)
 	@$(BIN)/python docs/pictures.py
 
 gallery: $(READY) ## make docs/gallery.html anew: for each safety rule a film of what happens without it (3 minutes)
-	@$(BIN)/paxossim gallery docs/gallery.html --jobs $$(nproc)
+	@$(BIN)/paxossim gallery docs/gallery.html --jobs $(CPUS)
 
-$(VENV)/.docs: $(READY)
+$(VENV)/.docs: $(DEV)
 	@$(PIP) install --quiet --group docs
 	@touch $@
 
-wheel: $(READY) ## build dist/*.whl: everything, and the client library alone
+wheel: $(DEV) ## build dist/*.whl: everything, and the client library alone
 	@$(PIP) wheel --quiet --no-deps --no-build-isolation --wheel-dir dist . ./client
 	@ls dist/*.whl
 

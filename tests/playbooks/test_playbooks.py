@@ -1,6 +1,6 @@
 """The playbooks as texts: they pass ansible-lint, their settings are described, and what they refuse without a machine.
 
-Without Ansible (dependency group `lab`) only the settings are checked.
+Without Ansible (`make setup`) only the settings are checked.
 """
 
 import os
@@ -44,7 +44,7 @@ def program(name: str) -> str:
     """A program of Ansible: of this virtual environment, or else on the path."""
     found = shutil.which(name, path=f"{Path(sys.executable).parent}{os.pathsep}{os.environ.get('PATH', '')}")
     if found is None:
-        pytest.skip(f"{name} is not here; type: pip install --group lab")
+        pytest.skip(f"{name} is not here; run: make setup")
     return found
 
 

@@ -1,7 +1,7 @@
 """The whole of it, for real and shortened: make machines, deploy and deploy again, bad days, break the leader, find a
 bug, remove all.
 
-Needs root, the Debian packages that `paxoslab` asks for, and Ansible (dependency group `lab`). The tests of this file
+Needs root, the Debian packages that `paxoslab` asks for, and Ansible (`make setup`). The tests of this file
 run in their order, on the same machines.
 """
 
@@ -65,7 +65,7 @@ def reason_why_not() -> str | None:
     except LabError as error:
         return "; ".join(str(error).splitlines())
     if shutil.which("ansible-playbook", path=PROGRAMS) is None:
-        return "ansible-playbook is not here; type: pip install --group lab"
+        return "ansible-playbook is not here; run: make setup"
     if not image.image_path().is_dir():
         try:
             urllib.request.urlopen(f"{image.MIRROR}/dists/{image.SUITE}/Release", timeout=15).close()

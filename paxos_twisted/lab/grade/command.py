@@ -2,6 +2,7 @@
 
 import json
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
@@ -64,6 +65,8 @@ def grade_command(patterns: tuple[str, ...], lab: bool, checkout: Path, reports:
         rows = choose(load(checkout), patterns)
     except TableError as error:
         fail(str(error), EXIT_USAGE)
+    if find_spec("pytest") is None:
+        fail("pytest is not installed; run `make setup` in the repository", EXIT_USAGE)
     out = reports or checkout / "reports" / "grade"
     out.mkdir(parents=True, exist_ok=True)
     names = sorted({name for row in rows for name in row.names(lab)})

@@ -17,7 +17,7 @@ OTHERS_NAMED: Final = 6
 """Clients whose waits are listed one by one."""
 
 NO_PLOTS: Final = (
-    "There are no plots: matplotlib is not installed here (<code>pip install 'paxos-twisted[report]'</code>)."
+    "There are no plots: matplotlib is not installed here (<code>pip install '.[report]'</code> in the repository)."
 )
 
 
