@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from paxos_twisted.output import finish
+from paxos_twisted.portability import FD_SETSIZE, USES_SELECT
 
 EXIT_FAILED: Final = 70
 """Exit code of a node that found itself wrong, or its disk. (EX_SOFTWARE of sysexits.h)"""
@@ -20,6 +21,12 @@ GC_THRESHOLD: Final = 50_000
 
 def allow_files(wanted: int) -> int:
     """Let this process open so many files, or as many as it may. Returns how many."""
+    if USES_SELECT:
+        return min(_raise_file_limit(FD_SETSIZE), FD_SETSIZE)
+    return _raise_file_limit(wanted)
+
+
+def _raise_file_limit(wanted: int) -> int:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY:
         return wanted

@@ -9,6 +9,7 @@ import uuid
 from collections.abc import Iterator
 from pathlib import Path
 
+import psutil
 import pytest
 from hypothesis import HealthCheck, settings
 
@@ -48,16 +49,17 @@ def pytest_collection_finish() -> None:
 
 def descendants() -> dict[int, str]:
     """Living processes that were started from this one: process id -> command line."""
-    mark = f"{MARK}={os.environ[MARK]}".encode()
-    found = {}
-    for entry in Path("/proc").glob("[0-9]*"):
-        pid = int(entry.name)
-        try:
-            if pid != os.getpid() and mark in (entry / "environ").read_bytes().split(b"\0"):
-                found[pid] = (entry / "cmdline").read_bytes().replace(b"\0", b" ").decode(errors="replace")
-        except OSError:  # it ended meanwhile, or belongs to someone else
-            continue
-    return found
+    return {
+        process.pid: " ".join(process.info["cmdline"] or ())
+        for process in psutil.process_iter(["environ", "cmdline"])
+        if process.pid != os.getpid() and (process.info["environ"] or {}).get(MARK) == os.environ[MARK]
+    }
+
+
+@pytest.fixture
+def posix_only(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Hide Linux-only features from the Python processes that the test starts."""
+    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).with_name("posix_only")), prepend=os.pathsep)
 
 
 @pytest.fixture(autouse=True, scope="module")

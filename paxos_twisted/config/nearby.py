@@ -67,8 +67,10 @@ def _is_up(config: Path) -> bool:
     """Whether a process lives that `paxoscluster` has started for this cluster."""
     with suppress(OSError):
         for pid in re.findall(rb'"pid": (\d+)', config.with_name(PROCESSES).read_bytes()):
-            with suppress(OSError):
-                if b"paxos" in Path(f"/proc/{int(pid)}/cmdline").read_bytes():
+            import psutil  # noqa: PLC0415 - keeps startup fast when there is no local cluster
+
+            with suppress(psutil.Error):
+                if any("paxos" in argument for argument in psutil.Process(int(pid)).cmdline()):
                     return True
     return False
 

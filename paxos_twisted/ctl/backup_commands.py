@@ -38,6 +38,7 @@ from paxos_twisted.ctl.replay import (
     read_backup,
 )
 from paxos_twisted.observe.node_api import NodeApi, NodeError, NodeStatus, all_statuses
+from paxos_twisted.portability import sync_file
 from paxos_twisted.storage.archive import UNFINISHED
 from paxos_twisted.storage.backup import Backup, BackupError, Head, Source
 from paxos_twisted.storage.directory import FirstState, begin, contents, create, sync_directory
@@ -163,7 +164,7 @@ def _written(path: Path) -> Iterator[gzip.GzipFile]:
             with gzip.GzipFile(fileobj=file, mode="wb", compresslevel=1) as out:
                 yield out
             file.flush()
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
             unfinished.rename(path)
         except BaseException:
             unfinished.unlink(missing_ok=True)

@@ -4,8 +4,6 @@ What the frames mean is the role's affair: first a handshake, then a peer's stre
 connection knows about bytes, back-pressure and about ending well.
 """
 
-import socket
-import struct
 from collections.abc import Iterator
 from typing import Final, Protocol, cast
 
@@ -19,6 +17,7 @@ from paxos_twisted.net.reactor import DelayedCall, Transport
 from paxos_twisted.net.room import LOOK_BYTES, Places
 from paxos_twisted.net.tls import Encrypted, TlsError
 from paxos_twisted.net.transport import unsent_bytes
+from paxos_twisted.portability import read_tcp_rtt_ms, tune_keepalive
 from paxos_twisted.wire.frames import HEADER_BYTES, FrameError, FrameReader
 from paxos_twisted.wire.lines import line_of
 
@@ -252,29 +251,15 @@ def notice_silence(connection: FrameConnection, seconds: int) -> None:
     handle = getattr(connection.transport, "getHandle", None)
     if handle is None:
         return
-    sock: socket.socket = handle()
-    for name, value in (
-        ("TCP_KEEPIDLE", seconds // 3),
-        ("TCP_KEEPINTVL", seconds // 3),
-        ("TCP_KEEPCNT", 2),
-        ("TCP_USER_TIMEOUT", seconds * 1000),
-    ):
-        option = getattr(socket, name, None)
-        if option is not None:
-            sock.setsockopt(socket.IPPROTO_TCP, option, value)
+    tune_keepalive(handle(), interval_s=seconds // 3, probes=2, user_timeout_s=seconds)
 
 
 def round_trip_ms(connection: FrameConnection) -> float | None:
     """The smoothed round trip time of a connection as the kernel measures it, or None where it does not tell."""
     handle = getattr(connection.transport, "getHandle", None)
-    if handle is None or not connection.is_open or not hasattr(socket, "TCP_INFO"):
+    if handle is None or not connection.is_open:
         return None
-    info = handle().getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _RTT_AT + 4)
-    return struct.unpack_from("I", info, _RTT_AT)[0] / 1000 if len(info) == _RTT_AT + 4 else None
-
-
-_RTT_AT: Final = 68
-"""Where `tcpi_rtt` (microseconds) stands in `struct tcp_info` of linux/tcp.h: behind eight bytes and 15 integers."""
+    return read_tcp_rtt_ms(handle())
 
 
 def _address(wire: Transport) -> str:

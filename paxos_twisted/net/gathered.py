@@ -18,6 +18,7 @@ from twisted.python.failure import Failure
 
 from paxos_twisted.net.reactor import Reactor
 from paxos_twisted.net.turn import Turn
+from paxos_twisted.portability import HAS_EPOLL
 
 _log = Logger()
 
@@ -32,7 +33,7 @@ STAY_S: Final = 0.002
 
 def gathered(reactor: Reactor, turn: Turn) -> Reactor:
     """Return what the sockets of a node take for their reactor: this one itself where there is no epoll."""
-    return cast(Reactor, _Gathered(reactor, turn)) if hasattr(select, "epoll") else reactor
+    return cast(Reactor, _Gathered(reactor, turn)) if HAS_EPOLL else reactor
 
 
 class _Gathered:
@@ -127,7 +128,9 @@ class Calls:
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor
         self._waiting: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
-        self._out, self._in = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        self._out, self._in = os.pipe()
+        os.set_blocking(self._out, False)
+        os.set_blocking(self._in, False)
         self._reactor.addReader(self)
 
     def soon(self, function: Callable[..., object], *arguments: Any) -> None:

@@ -1,6 +1,5 @@
 """The last orders that were given to a node. Those that were carried out are kept in a file, too."""
 
-import os
 from collections import deque
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
@@ -9,6 +8,7 @@ from typing import Final
 import msgspec
 from twisted.logger import Logger
 
+from paxos_twisted.portability import sync_file
 from paxos_twisted.storage.directory import sync_directory
 
 FILE: Final = "orders.json"
@@ -72,7 +72,7 @@ class Audit:
             with unfinished.open("wb") as out:
                 out.write(msgspec.json.encode(self._to_save))
                 out.flush()
-                os.fsync(out.fileno())
+                sync_file(out.fileno())
             unfinished.replace(self._file)
             sync_directory(self._file.parent)
         except OSError as error:

@@ -5,8 +5,10 @@ sequence number, a slot, a key or a round. [conventions, section 5.1]
 """
 
 import platform
+import resource
 import sys
 import time
+from collections.abc import Iterator
 from typing import Final
 
 import twisted
@@ -17,6 +19,7 @@ from prometheus_client import (
     ProcessCollector,
     disable_created_metrics,
 )
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 import paxos_twisted
 from paxos_twisted.apps.registry import APPLICATIONS
@@ -290,11 +293,34 @@ class OwnProcess(ProcessCollector):
         return time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
+class PortableProcessCollector:
+    """The standard process metrics on systems other than Linux, where prometheus_client does not provide them."""
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield the current values."""
+        import psutil  # noqa: PLC0415 - not needed on Linux
+
+        process = psutil.Process()
+        memory = process.memory_info()
+        yield CounterMetricFamily("process_cpu_seconds", "Total user and system CPU time.", time.process_time())
+        for name, description, value in (
+            ("virtual_memory_bytes", "Virtual memory size in bytes.", memory.vms),
+            ("resident_memory_bytes", "Resident memory size in bytes.", memory.rss),
+            ("start_time_seconds", "Start time of the process since the Unix epoch.", process.create_time()),
+            ("open_fds", "Number of open file descriptors.", process.num_fds()),
+            ("max_fds", "Maximum number of open file descriptors.", resource.getrlimit(resource.RLIMIT_NOFILE)[0]),
+        ):
+            yield GaugeMetricFamily(f"process_{name}", description, value)
+
+
 def new_registry(proc: str = "/proc") -> CollectorRegistry:
     """A registry with the metrics of the process, of garbage collection and of the platform."""
     disable_created_metrics()  # type: ignore[no-untyped-call]
     registry = CollectorRegistry()
-    OwnProcess(proc=proc, registry=registry)
+    if hasattr(time, "CLOCK_BOOTTIME"):
+        OwnProcess(proc=proc, registry=registry)
+    else:
+        registry.register(PortableProcessCollector())
     GCCollector(registry=registry)
     PlatformCollector(registry=registry)
     return registry

@@ -19,6 +19,7 @@ from zlib import error as ZlibError
 import msgspec
 
 from paxos_twisted.core.engine import DecidedRun
+from paxos_twisted.portability import sync_file
 from paxos_twisted.storage.directory import sync_directory
 from paxos_twisted.types import Slot
 
@@ -205,7 +206,7 @@ class LogFile:
         with open(self.path, "ab", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
             file.write(len(data).to_bytes(4, "big") + data)
             file.flush()
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
         if not self.begun_ms:
             self.begun_ms = page.date_ms
             sync_directory(self.path.parent)

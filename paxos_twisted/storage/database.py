@@ -7,6 +7,7 @@ from contextlib import closing
 from pathlib import Path
 
 from paxos_twisted.core.records import SnapshotTaken
+from paxos_twisted.portability import SQLITE_DURABILITY_PRAGMAS
 from paxos_twisted.storage.errors import RotError, StorageCorrupt
 from paxos_twisted.storage.recovery import Stored, StoredPiece
 from paxos_twisted.storage.seal import About, Last, Seal, unseal_about
@@ -52,8 +53,8 @@ def create(path: Path, about: bytes, last: bytes) -> None:
     connection = sqlite3.connect(path, isolation_level=None)
     try:
         connection.execute(f"PRAGMA page_size = {PAGE_BYTES}")
+        _enable_durability(connection)
         connection.execute("PRAGMA journal_mode = WAL")
-        connection.execute("PRAGMA synchronous = FULL")
         connection.execute("BEGIN IMMEDIATE")
         for definition in SCHEMA.values():
             connection.execute(definition)
@@ -72,7 +73,7 @@ def begin_with(path: Path, seal: Seal, taken: SnapshotTaken, pieces: Sequence[by
     """
     connection = sqlite3.connect(path, isolation_level=None)
     try:
-        connection.execute("PRAGMA synchronous = FULL")
+        _enable_durability(connection)
         connection.execute("BEGIN IMMEDIATE")
         for index, piece in enumerate(pieces):
             connection.execute(INSERT_PIECE, (taken.slot, index, piece, seal.piece_crc(taken.slot, index, piece)))
@@ -91,7 +92,7 @@ def note(path: Path, name: str, row: bytes) -> None:
     """
     connection = sqlite3.connect(path, isolation_level=None)
     try:
-        connection.execute("PRAGMA synchronous = FULL")
+        _enable_durability(connection)
         connection.execute(SET_META, (name, row))
     finally:
         connection.close()
@@ -106,7 +107,7 @@ def make_whole(path: Path) -> None:
     """
     with closing(sqlite3.connect(path, isolation_level=None)) as connection:
         connection.execute("PRAGMA locking_mode = EXCLUSIVE")
-        connection.execute("PRAGMA synchronous = FULL")
+        _enable_durability(connection)
         checkpoint(connection)
 
 
@@ -120,6 +121,7 @@ def read_who(path: Path) -> tuple[About, bytes]:
     connection = sqlite3.connect(path, isolation_level=None)
     try:
         connection.execute("PRAGMA locking_mode = EXCLUSIVE")  # a full disk has no room for a shared-memory file
+        _enable_durability(connection)  # Closing the connection checkpoints the write-ahead log.
         return read_about(connection, path.name), _meta(connection, "standing") or b""
     finally:
         connection.close()
@@ -141,7 +143,7 @@ def connect(path: Path, factory: type[sqlite3.Connection] = sqlite3.Connection) 
         if mode != "wal":
             raise StorageCorrupt([f"{path.name} is in journal mode {mode!r} instead of 'wal': its header has rotted"])
         _check_structure(connection, path.name)
-        connection.execute("PRAGMA synchronous = FULL")
+        _enable_durability(connection)
         # Checkpoints are our own (`SqliteStore`): those of SQLite would keep a failed sync to themselves.
         connection.execute("PRAGMA wal_autocheckpoint = 0")
         connection.execute("PRAGMA secure_delete = OFF")  # on in some builds: would overwrite what truncation deletes
@@ -149,6 +151,11 @@ def connect(path: Path, factory: type[sqlite3.Connection] = sqlite3.Connection) 
         connection.close()
         raise
     return connection
+
+
+def _enable_durability(connection: sqlite3.Connection) -> None:
+    for pragma in SQLITE_DURABILITY_PRAGMAS:
+        connection.execute(pragma)
 
 
 def judged(error: Exception, name: str) -> Exception:

@@ -4,7 +4,6 @@ import fcntl
 import os
 import secrets
 import sqlite3
-import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -17,6 +16,7 @@ from paxos_twisted.core.replicated import ReplicatedState, digest_of, pieces_of
 from paxos_twisted.core.standing import Standing
 from paxos_twisted.formats import NEWEST
 from paxos_twisted.limits import BALLAST_BYTES, BALLAST_STEP_BYTES
+from paxos_twisted.portability import preallocate, read_inode_generation, sync_file
 from paxos_twisted.storage import database
 from paxos_twisted.storage.errors import RotError, StorageCorrupt, StoreLocked, StoreNotEmpty
 from paxos_twisted.storage.seal import Last, Seal, seal_about
@@ -26,9 +26,6 @@ DATABASE = "node.db"
 WAL = "node.db-wal"
 LOCK = "lock"
 BALLAST = "ballast"
-
-FILE_GENERATION = 0x8008_7601
-"""The ioctl that tells how often Linux has used the number of a file for another one (FS_IOC_GETVERSION)."""
 
 
 class FirstState(NamedTuple):
@@ -217,7 +214,7 @@ def take_ballast(path: Path) -> None:
     """Hold BALLAST_BYTES of the disk, so that no other program can take them. A node also runs without."""
     if size_of(path / BALLAST) < BALLAST_BYTES:
         with suppress(OSError), (path / BALLAST).open("ab") as file:
-            os.posix_fallocate(file.fileno(), 0, BALLAST_BYTES)
+            preallocate(file.fileno(), BALLAST_BYTES)
 
 
 def shed_ballast(path: Path) -> bool:
@@ -229,7 +226,7 @@ def shed_ballast(path: Path) -> bool:
     size, missing = size_of(path / BALLAST), max(database.WAL_BYTES - size_of(path / WAL), 0)
     with suppress(OSError), (path / WAL).open("r+b") as wal:
         os.truncate(path / BALLAST, max(size - missing - BALLAST_STEP_BYTES, 0))
-        os.posix_fallocate(wal.fileno(), 0, database.WAL_BYTES)
+        preallocate(wal.fileno(), database.WAL_BYTES)
     return size_of(path / BALLAST) < size
 
 
@@ -249,10 +246,7 @@ def place_of(path: Path) -> str:
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         number = os.fstat(fd).st_ino
-        try:
-            generation = int.from_bytes(fcntl.ioctl(fd, FILE_GENERATION, bytes(8)), sys.byteorder)
-        except OSError:
-            generation = 0
+        generation = read_inode_generation(fd)
     finally:
         os.close(fd)
     return f"{number}.{generation}"
@@ -262,7 +256,7 @@ def sync_directory(path: Path) -> None:
     """Make new and renamed entries of a directory durable. [rule 49]"""
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        os.fsync(fd)
+        sync_file(fd)
     finally:
         os.close(fd)
 

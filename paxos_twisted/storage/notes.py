@@ -3,7 +3,6 @@
 A file that cannot be read counts as empty. The node then needs a configuration that lists its peers.
 """
 
-import os
 import time
 from collections.abc import Iterable
 from contextlib import suppress
@@ -15,6 +14,7 @@ import msgspec
 from paxos_twisted.address import parse_address
 from paxos_twisted.core.command import Seat
 from paxos_twisted.core.standing import Standing
+from paxos_twisted.portability import sync_file
 
 SINCE: Final = "since.json"
 LATER: Final = "later.json"
@@ -98,5 +98,5 @@ def _save(file: Path, value: object) -> None:
         with unfinished.open("wb") as out:
             out.write(msgspec.json.encode(value))
             out.flush()
-            os.fsync(out.fileno())  # else a loss of power may leave an empty file in place of the old one
+            sync_file(out.fileno())  # else a loss of power may leave an empty file in place of the old one
         unfinished.replace(file)

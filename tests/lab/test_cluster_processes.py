@@ -70,6 +70,13 @@ def test_a_process_with_the_same_number_is_another_one(
     assert now.state == RUNNING
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="patches psutil's Linux backend")
+def test_identity_survives_wall_clock_step(monkeypatch: pytest.MonkeyPatch) -> None:
+    process = identify(os.getpid())
+    monkeypatch.setattr("psutil._pslinux.boot_time", lambda: 1.0)
+    assert identify(os.getpid()) == process
+
+
 def test_a_number_that_nobody_has_is_gone() -> None:
     nobody = Process(2**22 + 1, 1, "boot")
     assert nobody.state == GONE
@@ -96,12 +103,17 @@ def test_what_a_process_prints_is_added_to_its_file(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "is_frozen", [pytest.param(False, id="a running child"), pytest.param(True, id="a frozen child")]
 )
-def test_a_child_dies_with_its_parent(tmp_path: Path, is_frozen: bool) -> None:
+@pytest.mark.parametrize("has_prctl", [True, False], ids=["prctl", "watchdog"])
+def test_a_child_dies_with_its_parent(
+    tmp_path: Path, is_frozen: bool, has_prctl: bool, request: pytest.FixtureRequest
+) -> None:
+    if not has_prctl:
+        request.getfixturevalue("posix_only")
     (tmp_path / "waiting.py").write_text("import time; print('tied', flush=True); time.sleep(600)")
     parent_program = f"""
         import os, signal, time
         from pathlib import Path
-        os.environ["PYTHONPATH"] = {str(tmp_path)!r}
+        os.chdir({str(tmp_path)!r})
         from paxos_twisted.lab.local.processes import spawn
         log = Path({str(tmp_path / "log")!r})
         child, process = spawn(["waiting"], log, dies_with_us=True)

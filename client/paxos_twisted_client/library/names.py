@@ -12,6 +12,7 @@ from typing import Any
 
 import msgspec
 
+from paxos_twisted.portability import sync_file
 from paxos_twisted.types import ClientId
 
 
@@ -84,7 +85,7 @@ class Names:
             self._file.truncate(0)
             self._write(owner)
             folder = os.open(path.parent, os.O_RDONLY)
-            os.fsync(folder)  # else a loss of power may take the file with it
+            sync_file(folder)  # else a loss of power may take the file with it
             os.close(folder)
             return
         try:
@@ -107,4 +108,4 @@ class Names:
     def _write(self, line: msgspec.Struct) -> None:
         if self._file is not None:
             self._file.write(msgspec.json.encode(line) + b"\n")
-            os.fsync(self._file.fileno())
+            sync_file(self._file.fileno())

@@ -17,6 +17,7 @@ from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, overloa
 
 from twisted.internet.defer import Deferred
 
+from paxos_twisted.portability import create_reactor
 from paxos_twisted_client.library.outcomes import Refused, Unknown
 
 P = ParamSpec("P")
@@ -53,9 +54,7 @@ class Background:
     """A reactor in a daemon thread, which runs until the process ends."""
 
     def __init__(self) -> None:
-        from twisted.internet.epollreactor import EPollReactor  # noqa: PLC0415 - only who needs a thread
-
-        self.reactor: Any = EPollReactor()  # type: ignore[no-untyped-call]
+        self.reactor = create_reactor()
         self.reactor.seconds = time.monotonic  # see `paxos_twisted.clock`
         self._crossing = Crossing(self.reactor.callFromThread)
         self._process = os.getpid()

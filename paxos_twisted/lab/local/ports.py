@@ -4,18 +4,16 @@ import fcntl
 import os
 import secrets
 import socket
+import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from pathlib import Path
 from typing import Final
 
 from paxos_twisted.own_folder import own_folder
+from paxos_twisted.portability import read_first_ephemeral_port
 
 LOWEST: Final = 10_000
 """Below are the ports of well-known programs."""
-
-EPHEMERAL_DEFAULT: Final = 32_768
-"""Where the ports of outgoing connections begin on Linux, unless the administrator moved it."""
 
 LAST_GIVEN: Final = "last-port"
 """The file in the user's own folder that says which port was given last."""
@@ -37,7 +35,7 @@ def free_ports(count: int, host: str = "127.0.0.1") -> list[int]:
     Raises:
         OSError: there are not that many.
     """
-    stop = _ephemeral_start()
+    stop = read_first_ephemeral_port()
     if stop - LOWEST < 1000:
         raise OSError(f"the system gives all ports from {stop} on to outgoing connections: no room for a cluster")
     ports: list[int] = []
@@ -75,7 +73,8 @@ def _turn() -> Iterator[int]:
     try:
         file = os.open(own_folder() / LAST_GIVEN, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
     except OSError:
-        file = os.memfd_create(LAST_GIVEN)
+        file, path = tempfile.mkstemp()
+        os.unlink(path)
     try:
         fcntl.flock(file, fcntl.LOCK_EX)
         yield file
@@ -93,10 +92,3 @@ def _bound(host: str, port: int) -> socket.socket | None:
         listener.close()
         return None
     return listener
-
-
-def _ephemeral_start() -> int:
-    try:
-        return int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text(encoding="ascii").split()[0])
-    except (OSError, ValueError, IndexError):
-        return EPHEMERAL_DEFAULT

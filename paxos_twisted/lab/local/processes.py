@@ -1,84 +1,92 @@
-"""Processes that we have started, and no others: known by process id *and* start time, signalled without a race.
+"""Starting, signaling and waiting for the processes of a local cluster.
 
-A process id alone is not a name: once its process is gone the system gives it to somebody else. So a process is
-remembered with the moment of its start (and the boot of the machine), and signals go through a file descriptor that
-stands for that very process. Linux only.
+The system reuses process IDs, so a process is recorded together with its start time and the boot ID. Both are checked
+immediately before a signal is sent.
 """
 
 import contextlib
+import errno
 import os
-import select
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
 import msgspec
+import psutil
+
+from paxos_twisted.portability import read_boot_id
 
 GONE, RUNNING, FROZEN = "gone", "running", "frozen"
 
-_BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
-_START_FIELD: Final = 19
-"""Field 22 of /proc/<pid>/stat, counted behind the command's closing parenthesis. [proc(5)]"""
+_STATES: Final[dict[str, str]] = {
+    psutil.STATUS_ZOMBIE: GONE,
+    psutil.STATUS_DEAD: GONE,
+    psutil.STATUS_STOPPED: FROZEN,
+    psutil.STATUS_TRACING_STOP: FROZEN,
+}
+_EXIT_POLL_INTERVAL_S: Final = 0.005
 
 
 class Process(msgspec.Struct, frozen=True):
-    """One process, for ever: no other one is equal to it."""
+    """A serializable reference to a process that does not match later processes with the same ID."""
 
     pid: int
     started: int
-    """Clock ticks between boot and its start."""
+    """psutil's hash of the process ID and start time. Unlike `create_time()`, it survives changes to the wall clock."""
     boot: str
-    """Which boot."""
+    """The boot ID on Linux, where start times are relative to the boot. Empty elsewhere."""
 
     @property
     def state(self) -> str:
-        """GONE (also when it has died and nobody has waited for it), FROZEN (stopped by a signal) or RUNNING."""
-        found = _look(self.pid)
-        if found is None or found[1] != self.started or self.boot != _boot():
+        """GONE (including zombies), FROZEN (stopped by a signal) or RUNNING."""
+        try:
+            return _STATES.get(self._resolve().status(), RUNNING)
+        except psutil.NoSuchProcess:
             return GONE
-        return {"Z": GONE, "X": GONE, "T": FROZEN, "t": FROZEN}.get(found[0], RUNNING)
 
     def send(self, number: signal.Signals) -> bool:
-        """Send a signal to it. Returns whether it was there to take it."""
-        try:
-            handle = os.pidfd_open(self.pid)
-        except ProcessLookupError:
+        """Send a signal to the process. Return False if it has already exited."""
+        if self.state == GONE:
             return False
         try:
-            # The descriptor holds on to whoever has the number now; if that is ours, it stays ours.
-            if self.state == GONE:
-                return False
-            signal.pidfd_send_signal(handle, number)
-        except ProcessLookupError:
+            self._resolve().send_signal(number)
+        except psutil.NoSuchProcess:
             return False
-        finally:
-            os.close(handle)
+        except psutil.AccessDenied as error:
+            raise PermissionError(errno.EPERM, f"not permitted to signal process {self.pid}") from error
         return True
 
     def wait(self, timeout_s: float) -> bool:
-        """Wait until it has ended with all its threads, so that its files and ports are free. False: it has not."""
-        try:
-            handle = os.pidfd_open(self.pid)
-        except ProcessLookupError:
-            return True
-        try:
-            found = _look(self.pid)
-            if found is None or found[1] != self.started or self.boot != _boot():
-                return True
-            poll = select.poll()
-            poll.register(handle, select.POLLIN)
-            return bool(poll.poll(timeout_s * 1000))
-        finally:
-            os.close(handle)
+        """Wait until the process has exited and released its files and ports. Return False on timeout.
+
+        Unlike `psutil.Process.wait`, this does not reap the process, so its parent can still read the exit status.
+        """
+        deadline = time.monotonic() + timeout_s
+        with contextlib.suppress(psutil.NoSuchProcess):
+            # Linux reports a zombie once the main thread has exited, while other threads may still hold files open.
+            while self.state != GONE or (psutil.LINUX and self._resolve().num_threads() > 1):
+                if time.monotonic() >= deadline:
+                    return False
+                time.sleep(_EXIT_POLL_INTERVAL_S)
+        return True
+
+    def _resolve(self) -> psutil.Process:
+        process = psutil.Process(self.pid)
+        if hash(process) != self.started or read_boot_id() != self.boot:
+            raise psutil.NoSuchProcess(self.pid)
+        return process
 
 
 def identify(pid: int) -> Process | None:
-    """The process that has this number now; None: nobody has."""
-    found = _look(pid)
-    return None if found is None else Process(pid, found[1], _boot())
+    """Return a reference to the process that currently has this ID, or None if there is none."""
+    try:
+        return Process(pid, hash(psutil.Process(pid)), read_boot_id())
+    except psutil.NoSuchProcess:
+        return None
 
 
 def spawn(arguments: Sequence[str], output: Path, *, dies_with_us: bool) -> "tuple[subprocess.Popen[bytes], Process]":
@@ -87,7 +95,7 @@ def spawn(arguments: Sequence[str], output: Path, *, dies_with_us: bool) -> "tup
     Args:
         arguments: what follows `python -m`.
         output: file to which stdout and stderr are appended.
-        dies_with_us: the kernel kills it when the thread that called this ends, however that happens.
+        dies_with_us: kill it when the calling process (on Linux, the calling thread) ends for any reason.
 
     Raises:
         OSError: it cannot be started.
@@ -104,16 +112,3 @@ def spawn(arguments: Sequence[str], output: Path, *, dies_with_us: bool) -> "tup
     process = identify(started.pid)
     assert process is not None, "a child stays in the table of processes until somebody waits for it"
     return started, process
-
-
-def _look(pid: int) -> tuple[str, int] | None:
-    """State letter and start time, or None."""
-    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-        text = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace")
-        fields = text[text.rindex(")") + 2 :].split()  # the command's name may hold anything
-        return fields[0], int(fields[_START_FIELD])
-    return None
-
-
-def _boot() -> str:
-    return _BOOT_ID.read_text(encoding="ascii").strip()

@@ -19,6 +19,8 @@ from io import BufferedRWPair
 from pathlib import Path
 from typing import Any, Final
 
+from paxos_twisted.portability import tune_keepalive
+
 UNIT: Final = "paxosnode.service"
 CLIENT_CONFIG: Final = "/etc/paxos-twisted/cluster.yml"
 NO_RESTART: Final = Path(f"/run/systemd/system/{UNIT}.d/crash-test.conf")
@@ -71,9 +73,7 @@ def watch(connection: socket.socket) -> None:
     """Notice when the machine at the other end has died."""
     connection.settimeout(None)
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, SILENCE_S)
-    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, SILENCE_S)
-    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
+    tune_keepalive(connection, interval_s=SILENCE_S, probes=3)
 
 
 def obey(lines: Lines) -> None:

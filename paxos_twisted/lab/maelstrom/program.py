@@ -13,9 +13,11 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+import psutil
+
 from paxos_twisted.foreign import visible
-from paxos_twisted.lab.local.child import die_with
 from paxos_twisted.lab.maelstrom.network import Misbehaved
+from paxos_twisted.portability import die_with_parent
 
 LINE_BYTES_MAX: Final = 4 * 1024 * 1024
 """A longer line is no message."""
@@ -36,8 +38,6 @@ LOG_PAUSE_S: Final = 0.005
 
 LAST_WORDS: Final = 200
 """Letters of the last line of standard error that are quoted."""
-
-_PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 
 
 def command_of(text: str) -> list[str]:
@@ -104,7 +104,7 @@ class Program:
                 cwd=folder,
                 limit=LINE_BYTES_MAX,
                 start_new_session=True,
-                preexec_fn=partial(die_with, os.getpid()),
+                preexec_fn=partial(die_with_parent, os.getpid()),
             )
         except (OSError, ValueError) as error:
             why = _why(error, Path(command[0]))
@@ -135,7 +135,7 @@ class Program:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         if self._process is not None:
-            with contextlib.suppress(ProcessLookupError):
+            with contextlib.suppress(ProcessLookupError, PermissionError):  # macOS reports EPERM for zombies.
                 os.killpg(self._process.pid, signal.SIGKILL)
             while self._process.returncode is None:  # its `wait` would wait for the pipes as well, which nobody reads
                 await asyncio.sleep(0.002)
@@ -183,11 +183,10 @@ class Program:
 
     async def _weigh(self, process: asyncio.subprocess.Process) -> None:
         """Stop it before it fills the memory."""
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(psutil.Error):
             while True:
                 await asyncio.sleep(0.25)
-                pages = int(Path(f"/proc/{process.pid}/statm").read_text().split()[1])
-                if pages * _PAGE_BYTES > MEMORY_BYTES_MAX:
+                if psutil.Process(process.pid).memory_info().rss > MEMORY_BYTES_MAX:
                     self._on_trouble(f"{self.node} uses more than {MEMORY_BYTES_MAX >> 20:,} MB of memory")
                     return
 
