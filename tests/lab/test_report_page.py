@@ -169,7 +169,7 @@ def test_a_report_without_matplotlib_says_so(tmp_path: Path, monkeypatch: pytest
     write_run(tmp_path, TITLE, "multipaxos")
     text = (tmp_path / "index.html").read_text("utf-8")
     assert "<svg" not in text
-    assert "paxos-twisted[report]" in text
+    assert "pip install '.[report]'" in text
 
 
 def test_where_nobody_leads_no_leader_is_spoken_of(tmp_path: Path) -> None:
