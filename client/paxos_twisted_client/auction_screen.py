@@ -14,6 +14,7 @@ from paxos_twisted.apps.auction.words import COMMANDS, AuctionSide, amount, auct
 from paxos_twisted.apps.chat.words import clock_time
 from paxos_twisted.clock import date_ns
 from paxos_twisted.foreign import visible
+from paxos_twisted_client.arguments import parse_slash_command
 from paxos_twisted_client.breaks import Breaks
 from paxos_twisted_client.feed import Feed
 from paxos_twisted_client.pool import Move, Pool
@@ -68,9 +69,9 @@ class AuctionScreen:
     # Lines
 
     async def _perform(self, line: str) -> None:
-        word, _, rest = line.partition(" ")
         side = self._side
         try:
+            word, rest = parse_slash_command(line)
             if word == "/help":
                 for command, meaning in COMMANDS.items():
                     self._show(Text.assemble("  ", (f"{command:<10}", "bold"), meaning))

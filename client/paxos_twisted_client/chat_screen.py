@@ -12,6 +12,7 @@ from paxos_twisted.apps.chat.limits import CHAT_BODY_CHARACTERS_MAX, CHAT_PAGE_M
 from paxos_twisted.apps.chat.state_machine import History, Message, Page, RoomList, Rooms
 from paxos_twisted.apps.chat.words import COMMANDS, ChatSide, clock_time
 from paxos_twisted.foreign import visible
+from paxos_twisted_client.arguments import UnknownOptionError, parse_slash_command
 from paxos_twisted_client.breaks import Breaks
 from paxos_twisted_client.feed import Feed
 from paxos_twisted_client.form import Form
@@ -83,7 +84,11 @@ class ChatScreen:
     # Lines
 
     async def _perform(self, line: str) -> None:
-        word, _, rest = line.partition(" ")
+        try:
+            word, rest = parse_slash_command(line)
+        except UnknownOptionError as error:
+            self._complain(str(error))
+            return
         if not line.startswith("/"):
             await self._say(line)
         elif word == "/join":

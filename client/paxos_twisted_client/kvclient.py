@@ -14,6 +14,7 @@ import click
 from paxos_twisted.apps.kv.json import show, value_json
 from paxos_twisted.apps.kv.words import KV
 from paxos_twisted.streams import standard_streams
+from paxos_twisted_client.arguments import DataCommand
 from paxos_twisted_client.program import client_program, pool_maker, react
 from paxos_twisted_client.settings import DurationType, Settings, shared_options
 from paxos_twisted_client.teller import EXIT_FAILED, EXIT_OK, EXIT_UNKNOWN
@@ -31,11 +32,8 @@ NUMBER: Final = "PAXOS_LOCK_NUMBER"
 LOOK_S: Final = 0.2
 """Between two looks whether the lock is still ours."""
 
-RUNS_A_COMMAND: Final = {"ignore_unknown_options": True, "allow_interspersed_args": False}
-"""Options behind the first argument are those of the command."""
 
-
-@cli.command()
+@cli.command(cls=DataCommand)
 @shared_options
 @click.argument("key")
 @click.option("--count", type=click.IntRange(0), default=0, help="End after so many values; 0: never.  [default: 0]")
@@ -59,7 +57,7 @@ def watch(settings: Settings, /, key: str, count: int, **given: Any) -> None:
     _with_store(settings, run)
 
 
-@cli.command(context_settings=RUNS_A_COMMAND)
+@cli.command(cls=DataCommand)
 @shared_options
 @click.option("--wait", type=DurationType(), help="Wait so long at most.  [default: until the lock is free]")
 @click.option("--name", default="", help="Who has the lock, for people who look.  [default: machine and process]")
@@ -83,7 +81,7 @@ def lock(
     _with_store(settings, run)
 
 
-@cli.command(context_settings=RUNS_A_COMMAND)
+@cli.command(cls=DataCommand)
 @shared_options
 @click.argument("key")
 @click.argument("value")

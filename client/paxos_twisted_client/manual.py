@@ -6,12 +6,13 @@ from rich.console import Console
 from rich.text import Text
 
 from paxos_twisted.apps.words import OUR_WORDS, ClientSide, FormError
+from paxos_twisted_client.arguments import UnknownOptionError, parse_prompt_words
 from paxos_twisted_client.connection import NS
 from paxos_twisted_client.form import VERB, Form
 from paxos_twisted_client.pool import Move, Pool
 from paxos_twisted_client.session import OK, UNKNOWN
 from paxos_twisted_client.statistics import summarize
-from paxos_twisted_client.teller import EXIT_OK, Teller, as_json, exit_code, sentence
+from paxos_twisted_client.teller import EXIT_OK, EXIT_USAGE, Teller, as_json, exit_code, sentence
 from paxos_twisted_client.terminal import Cancelled, Terminal, print_line
 
 RTTS_KEPT = 100_000
@@ -53,10 +54,13 @@ class Manual:
         while True:
             try:
                 line = await self._terminal.command()
-                if line is None or not await self._perform(self._side.split(line)):
+                if line is None or not await self._perform(parse_prompt_words(self._side.split(line))):
                     break
             except Cancelled:
                 continue
+            except UnknownOptionError as error:
+                self._code = max(self._code, EXIT_USAGE)
+                self._complain(str(error))
             except FormError as error:
                 self._complain(str(error))
         return EXIT_OK if interactive else self._code

@@ -30,6 +30,7 @@ from paxos_twisted.identity import OPERATOR
 from paxos_twisted.limits import COMMAND_BYTES_MAX, SERIES_MAX
 from paxos_twisted.process import tune_garbage_collection
 from paxos_twisted.streams import EXIT_INTERRUPTED, OutputError, tell_unwritten
+from paxos_twisted_client.arguments import DataCommand
 from paxos_twisted_client.bench import Bench, BenchPlan, Mark
 from paxos_twisted_client.form import Form
 from paxos_twisted_client.history import HistoryWriter
@@ -277,11 +278,7 @@ def _add_verb(group: click.Group, side: ClientSide, verb: Verb) -> None:
     function = click.pass_obj(shared_options(side.verb_options(command)))
     for field in reversed(fields):
         function = click.argument(field.name, required=field in verb.fields and not field.is_piped)(function)
-    # Unknown options are let through as arguments: an amount may be negative (and the bank says what it thinks of it).
-    group.command(
-        verb.name,
-        context_settings={"ignore_unknown_options": True},
-    )(function)
+    group.command(verb.name, cls=DataCommand)(function)
 
 
 def _piped(field: Field) -> str:

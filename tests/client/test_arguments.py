@@ -1,0 +1,95 @@
+"""Unknown options are rejected instead of being treated as data."""
+
+import subprocess
+from collections.abc import Iterator
+from importlib import import_module
+from pathlib import Path
+
+import click
+import pytest
+from calm import program
+from click.testing import CliRunner
+from paxos_twisted_client import kvclient
+from paxos_twisted_client.arguments import parse_prompt_words, parse_slash_command
+
+PROGRAMS = [
+    *(f"paxos_twisted_client.{name}client" for name in ("bank", "kv", "chat", "auction", "paxos")),
+    *(f"paxos_twisted.{name}.main" for name in ("ctl", "lab.commands", "lab.simulator")),
+]
+
+
+def walk_commands(command: click.Command) -> Iterator[click.Command]:
+    yield command
+    if isinstance(command, click.Group):
+        context = click.Context(command)
+        for name in command.list_commands(context):
+            child = command.get_command(context, name)
+            assert child is not None
+            yield from walk_commands(child)
+
+
+@pytest.mark.parametrize("module", PROGRAMS)
+@pytest.mark.parametrize("option", ["--bogus", "--bogus=10", "-Z"])
+def test_every_command_rejects_unknown_options(module: str, option: str) -> None:
+    for command in walk_commands(import_module(module).cli):
+        with pytest.raises(click.NoSuchOption):
+            command.make_context(command.name, [option])
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("put k --bogus=10", "No such option"),
+        ("put --bogus -- k", "No such option"),
+        ("hold k --bogus true", "No such option"),
+        ("lock k --bogus true", "No such option"),
+        ("put k v --config", "requires an argument"),
+    ],
+)
+def test_invalid_option_between_arguments_exits_with_2(line: str, message: str) -> None:
+    result = CliRunner().invoke(kvclient.cli, line, input="hello")
+    assert result.exit_code == 2
+    assert message in result.output
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        ("put -1 -2.5e3 --timeout 1s", {"key": "-1", "value": "-2.5e3", "timeout": 1}),
+        ("put k -", {"value": "-"}),
+        ("put k -- --timeout", {"value": "--timeout", "timeout": None}),
+        ("put -- -k --", {"key": "-k", "value": "--"}),
+        ("watch -1", {"key": "-1"}),
+        ("hold k -5 ls --all -- -c", {"value": "-5", "command": ("ls", "--all", "--", "-c")}),
+        ("lock k --wait 1s -- ls -l", {"wait": 1, "command": ("ls", "-l")}),
+    ],
+)
+def test_values_may_start_with_a_dash(line: str, expected: dict[str, object]) -> None:
+    name, *words = line.split()
+    params = kvclient.cli.commands[name].make_context(name, words).params
+    assert {key: params[key] for key in expected} == expected
+
+
+def test_prompt_values_may_start_with_a_dash() -> None:
+    assert parse_prompt_words(["cas", "-1", "--", "--all", "--"]) == ["cas", "-1", "--all", "--"]
+    assert parse_slash_command("/join -- --all") == ("/join", "--all")
+    assert parse_slash_command("try --help") == ("try", "--help")
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    ("name", "command"),
+    [("kvclient", "put k"), ("bankclient", "balance"), ("chatclient", "/join"), ("auctionclient", "/join")],
+)
+def test_prompt_rejects_unknown_options(name: str, command: str, tmp_path: Path) -> None:
+    result = subprocess.run(
+        [*program(name), "--nodes", "127.0.0.1:1", "--identity", "clear"],
+        input=f"{command} --bogus\n",
+        cwd=tmp_path,
+        capture_output=True,
+        text=True,
+        timeout=120,
+        check=False,
+    )
+    assert result.returncode == 2
+    assert "unknown option '--bogus'" in result.stderr
