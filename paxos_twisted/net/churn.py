@@ -49,7 +49,7 @@ TICKETS_MAX: Final = 16_384
 HELLO: Final = b"\x16"
 """Every TLS connection begins with it. Our frames begin with 0, HTTP with a letter."""
 
-CHECK: Final = re.compile(rb"(GET|HEAD) /(livez|readyz)[ ?]")
+CHECK: Final = re.compile(rb"(GET|HEAD) /(livez|readyz|healthz|health)[ ?]")
 """A health check in clear text begins with this."""
 
 CHECK_WAIT_S: Final = 0.25

@@ -25,6 +25,7 @@ from twisted.web import http
 from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Request, Site
 
+from paxos_twisted import __version__
 from paxos_twisted.foreign import on_page, visible, visible_json
 from paxos_twisted.identity import Stranger, Who
 from paxos_twisted.limits import HTTP_ANSWER_S, HTTP_BODY_BYTES_MAX, HTTP_CONNECTIONS_MAX, HTTP_REQUEST_S
@@ -39,8 +40,8 @@ TEXT: Final = "text/plain; charset=utf-8"
 LOOK: Final = "look"
 """In place of an order: to see a page."""
 
-HEALTH: Final = (b"livez", b"readyz")
-"""The pages that answer everybody."""
+PUBLIC_PAGES: Final = (b"livez", b"readyz", b"healthz", b"health", b"version")
+"""Endpoints that require neither TLS nor authentication."""
 
 PIECES_MAX: Final = 100
 """Lines in the head of a request, and arguments in its first one. They are taken apart before we know who asks."""
@@ -423,7 +424,7 @@ def make_site(
         events: what /events shows as JSON.
         count: is told (reason, text) of connections that were closed: "full", "timeout", "slow".
         pages: further ones, by name.
-        needs_tls: only HEALTH is answered in clear text.
+        needs_tls: serve only PUBLIC_PAGES over plaintext connections.
         is_open: all pages that only show something answer everybody nevertheless.
         guard: decides who may give which order; None: everybody may give all.
     """
@@ -434,7 +435,7 @@ def make_site(
         _put(root, name.encode(), page)
     if needs_tls and not is_open:
         for path, child in cast(dict[bytes, Resource], root.children).items():
-            if isinstance(child, Page) and path not in HEALTH:
+            if isinstance(child, Page) and path not in PUBLIC_PAGES:
                 child.answer = partial(_guarded, guard, child.answer)
     not_here = f"this is the HTTP port of {title}; clients and nodes connect to {address}"
     site = _Site(root, requestFactory=_LimitedRequest, timeout=None, reactor=reactor, parsePOSTFormSubmission=False)
@@ -463,7 +464,9 @@ def make_root(
     _put(root, b"", Page("GET", lambda request: Reply(200, "text/html; charset=utf-8", _index(title, admin))))
     _put(root, b"metrics", Page("GET", lambda request: metrics_page()))
     _put(root, b"livez", Page("GET", lambda request: sentence(200, "alive")))
-    _put(root, b"readyz", Page("GET", lambda request: _readiness(ready())))
+    for path in (b"readyz", b"healthz", b"health"):
+        _put(root, path, Page("GET", lambda request: _readiness(ready())))
+    _put(root, b"version", Page("GET", lambda request: as_json({"version": __version__})))
     _put(root, b"status", Page("GET", lambda request: status_page()))
     _put(root, b"events", Page("GET", lambda request: events_page()))
     _put(root, b"clock", Page("GET", lambda request: as_json(_clock())))
@@ -614,6 +617,8 @@ _PAGES: Final = (
     ("/metrics", "numbers for Prometheus"),
     ("/readyz", "whether the node serves: recovered, leader known, as far as a majority"),
     ("/livez", "whether the process is alive"),
+    ("/healthz", "an alias of /readyz, also available as /health"),
+    ("/version", "the software version, as JSON"),
 )
 
 

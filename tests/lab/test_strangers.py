@@ -110,6 +110,8 @@ def test_strangers_hear_only_whether_a_node_is_well(cluster: LocalCluster) -> No
     for identity in None, with_token(cluster.config.certs, ""), with_token(cluster.config.certs, "mallory:guess"):
         stranger = NodeApi(node.id, node.http, 30, identity)
         assert [stranger.page("/livez"), stranger.page("/readyz")] == [b"alive\n", b"ready\n"]
+        assert stranger.page("/healthz") == stranger.page("/health") == b"ready\n"
+        assert list(json.loads(stranger.page("/version"))) == ["version"]
         why = "token" if identity else "TLS"
         for page in "/", "/metrics", "/status", "/events", "/clock", "/live", "/reels":
             with pytest.raises(NodeRefused, match=why):

@@ -17,6 +17,7 @@ from twisted.internet.testing import StringTransport
 from twisted.logger import globalLogPublisher
 from twisted.python.failure import Failure
 
+from paxos_twisted import __version__
 from paxos_twisted.limits import HTTP_ANSWER_S, HTTP_BODY_BYTES_MAX, HTTP_CONNECTIONS_MAX, HTTP_REQUEST_S
 from paxos_twisted.observe.families import Labels
 from paxos_twisted.observe.http import PAGE_PAUSE_S, PAGE_TURN_S, Kept, KeptInParts, Refusal, Reply, make_site
@@ -152,10 +153,16 @@ def test_node_is_alive_as_long_as_it_answers(node: Node) -> None:
     assert node.ask("GET", "/livez")[::2] == (200, "alive\n")
 
 
-def test_node_is_ready_or_says_why_not(node: Node) -> None:
-    assert node.ask("GET", "/readyz")[::2] == (200, "ready\n")
+def test_version_is_reported(node: Node) -> None:
+    code, _, body = node.ask("GET", "/version")
+    assert (code, json.loads(body)) == (200, {"version": __version__})
+
+
+@pytest.mark.parametrize("path", ["/readyz", "/healthz", "/health"])
+def test_node_is_ready_or_says_why_not(node: Node, path: str) -> None:
+    assert node.ask("GET", path)[::2] == (200, "ready\n")
     node.reason = "the node reads its log"
-    assert node.ask("GET", "/readyz")[::2] == (503, "not ready: the node reads its log\n")
+    assert node.ask("GET", path)[::2] == (503, "not ready: the node reads its log\n")
 
 
 def test_status_is_json(node: Node) -> None:
