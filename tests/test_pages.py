@@ -102,6 +102,8 @@ def typed(command: str) -> str:
             return f"{{ {command}}} >{log} 2>&1 &\n{wait}"
     if report := re.match(r"paxoscluster failover .*--report (\S+)", command):  # a busy machine is slower than promised
         return f"{{ {command}}} || grep -m 1 verdict {report[1]}/report.json | grep missed\n"
+    if command == "paxosctl config make --out cluster.yml\n":  # Other examples use the default ports.
+        return f"{command.rstrip()} --base-port $((PAXOS_BASE_PORT + 90))\n"
     if command.startswith("paxoscluster up"):
         return command.replace("paxoscluster up", "paxoscluster up --detach", 1)
     return command
@@ -159,7 +161,7 @@ def test_what_a_page_says_works_as_typed(page: Path, pythons: Pythons, tmp_path:
         shutil.copytree(ROOT / "prometheus" / "rules", folder / "prometheus" / "rules")
         shutil.copy(ROOT / "prometheus" / "prometheus.yml", folder / "prometheus")
     python = pythons.package
-    for name, place in SCRIPTS.items():
+    for name, place in (SCRIPTS | {"twistd": "twisted.scripts.twistd:run"}).items():
         module, function = place.split(":")
         (programs / name).write_text(f"#!{python}\nfrom {module} import {function}\n{function}()\n")
     for name, wanted in ("python", python), ("python-of-the-page", pythons.client if page == CLIENT_ALONE else python):

@@ -12,7 +12,7 @@ import click
 
 from paxos_twisted.address import Address, parse_address
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted.config.nearby import WHERE, nearby_config
+from paxos_twisted.config.nearby import CONFIG_NOT_FOUND, WHERE, find_config
 from paxos_twisted.identity import Identity, IdentityError, my_identity, with_token
 from paxos_twisted.wire.client import ANY_AGE
 from paxos_twisted_client.cluster_file import ClusterFileError, Target, read_cluster_file
@@ -155,7 +155,7 @@ class Settings:
     def __init__(self) -> None:
         self._given: dict[str, Any] = {}
         self._application = ""
-        self._nearby = cache(nearby_config)  # it may say something on stderr
+        self._find_config = cache(find_config)  # Print its notices only once.
 
     def take(self, given: dict[str, Any]) -> None:
         """Remember the options of one place."""
@@ -196,20 +196,13 @@ class Settings:
             click.UsageError: it is not named, or its configuration cannot be used.
         """
         self._application = application
-        given, environment = self._given, os.environ
-        for nodes, config in (
-            (given.get("nodes"), given.get("config")),
-            (environment.get("PAXOS_NODES"), environment.get("PAXOS_CONFIG")),
-        ):
-            if nodes:
-                return self._from_nodes(nodes, application)
-            if config:
-                return self._from_file(Path(config), application)
-        if nearby := self._nearby(application):
-            return self._from_file(nearby, application)
+        if nodes := self._nodes():
+            return self._from_nodes(nodes, application)
+        if path := self._find_config(self._given.get("config"), application):
+            return self._from_file(path, application)
         raise click.UsageError(
-            "Which cluster? There is no cluster.yml in this folder. Give --nodes host:port,host:port or --config FILE, "
-            "set PAXOS_NODES or PAXOS_CONFIG, or start a cluster from here: "
+            f"{CONFIG_NOT_FOUND}. Pass --config FILE or --nodes host:port,host:port, "
+            "set PAXOS_CONFIG or PAXOS_NODES, or start a local cluster: "
             f"paxoscluster up --application {application}"
         )
 
@@ -221,17 +214,16 @@ class Settings:
             click.UsageError: there is none, or it cannot be used.
         """
         word = self._value("identity")
-        nodes = self._given.get("nodes") or (not self._given.get("config") and os.environ.get("PAXOS_NODES"))
-        if nodes and word == CLEAR:
+        if self._nodes() and word == CLEAR:
             return None
-        config = self._given.get("config") or os.environ.get("PAXOS_CONFIG") or self._nearby(self._application)
+        config = self._find_config(self._given.get("config"), self._application)
         if config is None and not word:
             raise click.UsageError(
                 "Which certificate is yours? With --nodes, say --identity FILE; or --identity clear, if the cluster's "
                 "connections are not encrypted"
             )
         try:
-            certs = Path() if config is None else read_cluster_file(Path(config)).certs
+            certs = Path() if config is None else read_cluster_file(config).certs
             if certs is None:
                 return None
             user = self._given.get("user")
@@ -241,6 +233,10 @@ class Settings:
         if warning := identity.papers.warning:
             click.echo(warning, err=True)
         return identity
+
+    def _nodes(self) -> str | None:
+        """Return `--nodes`, or `PAXOS_NODES` unless `--config` overrides it."""
+        return self._given.get("nodes") or (None if self._given.get("config") else os.environ.get("PAXOS_NODES"))
 
     def _from_nodes(self, nodes: str, application: str) -> Target:
         try:

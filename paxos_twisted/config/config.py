@@ -243,9 +243,9 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         above = next(path for path in folder.parents if os.path.lexists(path))  # the first start makes what is missing
         missing = folder.relative_to(above)
         if not os.path.isdir(above):
-            raise ConfigError([f"{where}: {missing} cannot be made in {above}, which is not a directory"])
+            raise ConfigError([f"{where}: {missing} cannot be created in {above}, which is not a directory"])
         if not os.access(above, os.W_OK | os.X_OK):
-            raise ConfigError([f"{where}: {missing} cannot be made in {above}: no permission to write there"])
+            raise ConfigError([f"{where}: {missing} cannot be created in {above}: no permission to write there"])
 
 
 def load(path: str | os.PathLike[str]) -> Config:

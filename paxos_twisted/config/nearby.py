@@ -3,6 +3,7 @@
 import os
 import re
 import sys
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -20,6 +21,26 @@ PROCESSES: Final = "processes.json"
 WHERE: Final = f"{CONFIG} in this folder, or that of `paxoscluster up`"
 """For help texts."""
 
+CONFIG_NOT_FOUND: Final = f"no {CONFIG} found in this directory or its parents"
+"""The start of the error message when `find_config` returns None."""
+
+
+def find_config(
+    explicit: str | os.PathLike[str] | None = None, application: str = "", environ: Mapping[str, str] = os.environ
+) -> Path | None:
+    """Locate the cluster configuration for a node, a client or `paxosctl`.
+
+    Args:
+        explicit: The path from `--config`, if any.
+        application: The application to prefer if there are several local clusters.
+        environ: The environment in which to look up `PAXOS_CONFIG`.
+
+    Returns:
+        The first of `explicit`, `PAXOS_CONFIG` and the result of `nearby_config`, or None.
+    """
+    path = explicit or environ.get("PAXOS_CONFIG")
+    return Path(path) if path else nearby_config(application)
+
 
 def nearby_config(application: str = "") -> Path | None:
     """The configuration in the current folder, or else one that `paxoscluster up` has made from here; or the same in
@@ -31,7 +52,7 @@ def nearby_config(application: str = "") -> Path | None:
         return found[0] if found else None
     meant = fitting[0]
     if other := _rival(fitting):
-        print(f"{meant} is meant; for the other cluster here, say --config {other}", file=sys.stderr)
+        print(f"using {meant}; to select the other cluster, pass --config {other}", file=sys.stderr)
     if application and meant.with_name(PROCESSES).exists() and not _is_up(meant):
         print(f"this cluster was stopped; to start it, type: paxoscluster up --dir {meant.parent}", file=sys.stderr)
     return meant
@@ -41,7 +62,7 @@ def nearby_directory() -> Path:
     """The same for `paxoscluster`, which knows only the clusters that it has made."""
     found = _nearest()
     if other := _rival(found):
-        print(f"{found[0].parent} is meant; for the other cluster here, say --dir {other.parent}", file=sys.stderr)
+        print(f"using {found[0].parent}; to select the other cluster, pass --dir {other.parent}", file=sys.stderr)
     return found[0].parent if found else Path(LOCAL_DIRECTORY)
 
 

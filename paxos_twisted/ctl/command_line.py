@@ -15,7 +15,7 @@ from rich.text import Text
 
 from paxos_twisted.address import parse_address
 from paxos_twisted.config.config import Config, ConfigError, load
-from paxos_twisted.config.nearby import WHERE, nearby_config
+from paxos_twisted.config.nearby import CONFIG_NOT_FOUND, WHERE, find_config
 from paxos_twisted.observe.node_api import TIMEOUT_S, MemberStatus, NodeApi, NodeError, apis_of, who_asks
 from paxos_twisted.quantities import parse_duration
 from paxos_twisted.types import NodeId
@@ -104,19 +104,15 @@ class Settings:
         return float(self._given.get("timeout", TIMEOUT_S))
 
     def config_path(self) -> Path:
-        """Where the configuration is.
+        """Return the path of the cluster configuration.
 
         Raises:
-            click.UsageError: nobody said, and there is none nearby.
+            click.UsageError: No configuration was specified or found.
         """
-        found = self._given.get("config") or os.environ.get("PAXOS_CONFIG")
-        if found:
-            return Path(found)
-        if nearby := nearby_config():
-            return nearby
+        if path := find_config(self._given.get("config")):
+            return path
         raise click.UsageError(
-            "Which cluster? There is no cluster.yml in this folder. Give --config FILE, set PAXOS_CONFIG, or start a "
-            "cluster from here: paxoscluster up"
+            f"{CONFIG_NOT_FOUND}. Pass --config FILE, set PAXOS_CONFIG, or start a local cluster: paxoscluster up"
         )
 
     def config(self) -> Config:

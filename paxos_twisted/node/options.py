@@ -1,13 +1,13 @@
-"""The command line of a node: `twistd -n paxosnode …`, or `paxosnode …`, which is the same in the foreground.
+"""The node's command line: `twistd paxosnode`, and `paxosnode`, which runs it in the foreground.
 
-Everything that can be wrong is found before the reactor runs. A wrong command line is a `UsageError` (twistd prints it
-under its help and exits with 1, paxosnode exits with 2); a configuration that cannot be used is written to stderr, one
-problem a line, and both exit with 2.
+Options and configuration are validated before the reactor runs. Both commands report errors on stderr and exit with 2.
 """
 # mypy: disallow-untyped-calls=False
 # (twisted.application and twisted.python.usage have few annotations)
 
+import errno
 import os
+import socket
 import sqlite3
 import sys
 import syslog
@@ -25,6 +25,7 @@ import paxos_twisted
 from paxos_twisted.address import Address, parse_address
 from paxos_twisted.clock import monotonic_reactor
 from paxos_twisted.config.config import Config, ConfigError, load
+from paxos_twisted.config.nearby import CONFIG_NOT_FOUND, find_config
 from paxos_twisted.config.spellings import Spelling, respell
 from paxos_twisted.identity import IdentityError
 from paxos_twisted.node.extras import NO_EXTRAS, Extras, check_skip_slots, parse_slots
@@ -43,6 +44,9 @@ SPELLINGS = {
 }
 """Options as the chat's and the auction's texts write them. (-c is understood anyway.)"""
 
+TWISTD_OPTIONS = ("-n", "--nodaemon", "--pidfile", "-l", "--logfile", "--syslog")
+"""Options of twistd that are often misplaced after the plugin name."""
+
 EXIT_USAGE = 2
 """The command line or the configuration is wrong."""
 
@@ -51,55 +55,37 @@ class Options(usage.Options):
     """The options of one node. After parsing, `config` and `node_id` say what to run."""
 
     longdesc = (
-        "Runs one node of a cluster. docs/configuration.md explains the configuration. The first start of a node needs "
-        "--first-start. PAXOS_CONFIG and PAXOS_NODE_ID can replace --config and --node-id."
+        "Run one node of a cluster. Generate a configuration with `paxosctl config make --out cluster.yml`, then start "
+        "each new node with --node-id and --first-start. Options for twistd (-n, --pidfile, --logfile) go before "
+        "`paxosnode`, and each daemon needs its own PID file and log file. See docs/running.md for a three-node "
+        "example."
     )
 
     optParameters: ClassVar[list[list[Any]]] = [
-        ["config", "c", None, "Configuration of the cluster, the same on all nodes."],
-        ["node-id", "i", None, "Id of this node."],
-        [
-            "uid",
-            None,
-            None,
-            "Instead of --node-id, as the chat's text counts: 0 is the highest id.",
-        ],
-        ["port", None, None, "Instead of --node-id, as the auction's text does: the port of its address."],
-        ["data-dir", "d", None, "Data directory, instead of the configured one."],
-        [
-            "listen",
-            None,
-            None,
-            "Listen here, such as 0.0.0.0:7101. Others still use the configured address.",
-        ],
-        ["http", None, None, "HTTP address, instead of the configured one."],
-        [
-            "service",
-            None,
-            None,
-            "While this node leads, also listen for clients on this host:port (docs/running.md).",
-        ],
-        ["on-lead", None, None, "Shell command to run when this node begins to lead."],
-        ["on-follow", None, None, "Shell command to run when this node stops leading, and at each start."],
-        ["answer-delay", None, None, "For tests: delay the answer to each bid, such as 100ms (auctions)."],
-        ["applied-log", None, None, "For tests: write every applied command to this file, as JSON lines."],
-        ["loss", None, None, "For tests: lose this share of the messages to other nodes, 0.05 for 5 %."],
-        [
-            "skip-slots",
-            None,
-            None,
-            "For tests: slots that the first leader of a new cluster leaves out: 1,2,3.",
-        ],
-        ["log-level", None, "info", f"Least important level to log: {', '.join(logs.LEVELS)}."],
+        ["config", "c", None, "Cluster configuration file. Default: PAXOS_CONFIG, or the nearest cluster.yml."],
+        ["node-id", "i", None, "ID of this node. Default: PAXOS_NODE_ID."],
+        ["uid", None, None, "Select the node by rank instead of by ID; 0 is the node with the highest ID."],
+        ["port", None, None, "Select the node by its configured port instead of by ID."],
+        ["data-dir", "d", None, "Override the configured data directory."],
+        ["listen", None, None, "Bind to this host:port. Peers and clients still connect to the configured address."],
+        ["http", None, None, "Override the configured HTTP listen address."],
+        ["service", None, None, "Additional host:port on which to accept clients while this node is the leader."],
+        ["on-lead", None, None, "Shell command to run when this node becomes the leader."],
+        ["on-follow", None, None, "Shell command to run at startup and when this node loses leadership."],
+        ["answer-delay", None, None, "Testing: delay the reply to each auction bid, e.g. 100ms."],
+        ["applied-log", None, None, "Testing: write every applied command to this file as JSON lines."],
+        ["loss", None, None, "Testing: drop this fraction of peer messages, e.g. 0.05."],
+        ["skip-slots", None, None, "Testing: slots for the first leader of a new cluster to skip, e.g. 1,2,3."],
+        ["log-level", None, "info", f"Minimum log level: {', '.join(logs.LEVELS)}."],
     ]
     optFlags: ClassVar[list[list[Any]]] = [
-        ["check", None, "Check the configuration, print it with all defaults, and exit."],
-        ["first-start", None, "Start a node that has never run before: makes its data directory."],
+        ["check", None, "Validate the configuration, print it with all defaults, and exit."],
+        ["first-start", None, "Initialize the data directory of a new node. Omit when restarting."],
         [
             "newest-copy",
             None,
-            "Start with a copied or moved data directory, without asking all other nodes. If there was a newer copy, "
-            "answered commands can be lost.",
+            "Start from a copied or moved data directory without confirmation from all peers. Acknowledged writes can "
+            "be lost if a newer copy exists.",
         ],
         ["json-log", None, "Log as JSON lines."],
     ]
@@ -134,6 +120,26 @@ class Options(usage.Options):
     opt_V = opt_version
     opt_h = usage.Options.opt_help
 
+    def parseOptions(self, options: Sequence[str] | None = None) -> None:
+        """Parse and validate the node's options.
+
+        Raises:
+            SystemExit: The options are invalid. A `UsageError` would make twistd print the entire help text first.
+            UsageError: The options are invalid, and the caller is not twistd.
+        """
+        arguments = respell(sys.argv[1:] if options is None else options, SPELLINGS)
+        try:
+            super().parseOptions(arguments)
+        except usage.UsageError as error:
+            if not isinstance(self.parent, ServerOptions):
+                raise
+            command, hint = "twistd paxosnode", ""
+            if isinstance(self.parent, _Foreground):
+                command = "paxosnode"
+            elif any(word.partition("=")[0] in TWISTD_OPTIONS for word in arguments):
+                hint = "; options for twistd go before 'paxosnode'"
+            _exit([f"{command}: {error}{hint}", f"Try: {command} --help"])
+
     def postOptions(self) -> None:
         """Check everything.
 
@@ -142,14 +148,17 @@ class Options(usage.Options):
             SystemExit: after --check, or when the configuration cannot be used (its problems are on stderr).
         """
         if not __debug__:
-            raise usage.UsageError("a node does not run under python -O: it relies on its assertions")
-        path = self["config"] or self.environ.get("PAXOS_CONFIG")
-        if not path:
-            raise usage.UsageError("which configuration? Say --config FILE, or set PAXOS_CONFIG")
-        self.node_id = self._given_node_id()
+            raise usage.UsageError("python -O is not supported because the node relies on assertions")
+        path = find_config(self["config"], environ=self.environ)
+        if path is None:
+            raise usage.UsageError(
+                f"{CONFIG_NOT_FOUND}\n"
+                "Pass --config FILE, set PAXOS_CONFIG, or create one: paxosctl config make --out cluster.yml"
+            )
+        self.node_id = self._given_node_id(path)
         listen, http = self._given_address("listen"), self._given_address("http")
         if self["log-level"] not in logs.LEVELS:
-            raise usage.UsageError(f'--log-level: "{self["log-level"]}" is none of {", ".join(logs.LEVELS)}')
+            raise usage.UsageError(f'--log-level: "{self["log-level"]}" is not one of {", ".join(logs.LEVELS)}')
         try:
             self.config = load(path)
             self.extras = self._given_extras()
@@ -160,6 +169,8 @@ class Options(usage.Options):
                 if not self["check"]:
                     self._check_first_start(self.node_id)
                     self._check_alone(self.node_id)
+                    if isinstance(self.parent, ServerOptions) and not self.parent["nodaemon"]:
+                        self._check_ports(self.node_id)
         except ConfigError as error:
             _exit(error.problems)
         for warning in self.config.warnings:
@@ -169,29 +180,29 @@ class Options(usage.Options):
             raise SystemExit(0)
         self._choose_log()
 
-    def _given_node_id(self) -> NodeId | None:
+    def _given_node_id(self, config_path: Path) -> NodeId | None:
         if self["uid"] or self["port"]:
-            return self._named_otherwise()
+            return self._named_otherwise(config_path)
         text = self["node-id"] or self.environ.get("PAXOS_NODE_ID")
         if not text:
             if not self["check"]:
-                raise usage.UsageError("which node? Say --node-id N, or set PAXOS_NODE_ID")
+                raise usage.UsageError("missing node ID; pass --node-id N or set PAXOS_NODE_ID")
             for option in ("data-dir", "listen", "http"):
                 if self[option]:
-                    raise usage.UsageError(f"--{option} belongs to one node: say --node-id N too")
+                    raise usage.UsageError(f"--{option} requires --node-id")
             return None
         if not (text.isascii() and text.isdigit() and len(text) <= 9):
             raise usage.UsageError(f'--node-id: "{text}" is not a number')
         return NodeId(int(text))
 
-    def _named_otherwise(self) -> NodeId:
+    def _named_otherwise(self, config_path: Path) -> NodeId:
         option, text = ("uid", self["uid"]) if self["uid"] else ("port", self["port"])
         if self["node-id"] or (self["uid"] and self["port"]):
-            raise usage.UsageError("--node-id, --uid and --port name the same thing: say one of them")
+            raise usage.UsageError("--node-id, --uid and --port are mutually exclusive")
         if not (text.isascii() and text.isdigit() and len(text) <= 9):
             raise usage.UsageError(f'--{option}: "{text}" is not a number')
         try:
-            nodes = load(self["config"] or self.environ["PAXOS_CONFIG"]).nodes
+            nodes = load(config_path).nodes
         except ConfigError as error:
             _exit(error.problems)
         if option == "uid":
@@ -201,7 +212,7 @@ class Options(usage.Options):
             found = [node.id for node in nodes if node.address.port == int(text)]
             known = ", ".join(str(node.address.port) for node in nodes)
         if len(found) != 1:
-            raise usage.UsageError(f"--{option}: {text} names no node, or several; there are {known}")
+            raise usage.UsageError(f"--{option}: {text} does not match exactly one node; the nodes have {known}")
         return found[0]
 
     def _given_extras(self) -> Extras:
@@ -210,9 +221,9 @@ class Options(usage.Options):
             delay = parse_duration(self["answer-delay"]) if self["answer-delay"] else 0
             loss = float(self["loss"] or 0)
             if not 0 <= loss < 1:
-                raise ValueError(f"{self['loss']} is no share of messages; write 0.05 for 5 %")
+                raise ValueError(f"--loss: {self['loss']} must be at least 0 and less than 1; use 0.05 for 5%")
             if self["on-lead"] and self.config.shared.engine == "epaxos":
-                raise ValueError("--on-lead: with engine epaxos every node serves clients: all would run it")
+                raise ValueError("--on-lead is not supported by the epaxos engine, which has no leader")
             if self["skip-slots"]:
                 skips = parse_slots(self["skip-slots"])
                 if self.node_id is not None:
@@ -243,31 +254,27 @@ class Options(usage.Options):
 
         folder = self.config.node(node_id).data_dir
         found = contents(folder)
-        command = f"paxosnode --config {self.config.path} --node-id {node_id}"
-        if self["data-dir"]:
-            command += f" --data-dir {folder}"
         if not found and not self["first-start"]:
             raise ConfigError(
                 [
-                    f"{self.config.path}: node {node_id} has no data in {folder}. To begin anew, type: "
-                    f"{command} --first-start",
-                    "If it has run before, its disk is lost. The others then have to let it in: paxosctl members set "
+                    f"{self.config.path}: node {node_id} has no data in {folder}. If it is new, add --first-start.",
+                    "If the node has lost its data, add it back to the cluster with paxosctl members set "
                     "(docs/running.md#change-the-members).",
                 ]
             )
         if found and self["first-start"] and DATABASE not in found:
             raise ConfigError(
                 [
-                    f"{self.config.path}: --first-start, but {folder} is not empty ({', '.join(found[:5])}), and has "
-                    "no log. If a first start or `paxosctl restore` was broken off, empty the directory and do that "
-                    "again."
+                    f"{self.config.path}: cannot use --first-start: {folder} is not empty ({', '.join(found[:5])}) "
+                    "but has no database. If initialization or `paxosctl restore` was interrupted, empty the directory "
+                    "and try again."
                 ]
             )
         if found and self["first-start"]:
             raise ConfigError(
                 [
-                    f"{self.config.path}: --first-start, but node {node_id} has data in {folder} "
-                    f"({', '.join(found[:5])}). To go on with it, type: {command}"
+                    f"{self.config.path}: cannot use --first-start: node {node_id} has data in {folder} "
+                    f"({', '.join(found[:5])}). Omit the option to restart it."
                 ]
             )
 
@@ -278,7 +285,21 @@ class Options(usage.Options):
 
         owner = owner_of(self.config.node(node_id).data_dir)
         if owner is not None:
-            raise ConfigError([f"{self.config.path}: node {node_id} runs already: process {owner}"])
+            raise ConfigError([f"{self.config.path}: node {node_id} is already running with PID {owner}"])
+
+    def _check_ports(self, node_id: NodeId) -> None:
+        """Report port conflicts before daemonizing, after which twistd exits with 0 and errors only reach the log."""
+        node = self.config.node(node_id)
+        for address in filter(None, (node.listen, node.http_listen or node.http)):
+            family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
+            try:
+                socket.create_server((address.host, address.port), family=family).close()
+            except OSError as error:
+                # Other errors are left to the node, which tries every address that a host name resolves to.
+                if error.errno == errno.EADDRINUSE:
+                    raise ConfigError(
+                        [f"{self.config.path}: node {node_id} cannot listen on {address}: address already in use"]
+                    ) from error
 
     def _choose_log(self) -> None:
         """Let our observer write the log, wherever twistd was told to log, unless it was given an observer."""
@@ -287,11 +308,11 @@ class Options(usage.Options):
             return
         if twistd.get("logger"):
             if self["json-log"]:
-                raise usage.UsageError("--json-log does not go together with twistd's --logger")
+                raise usage.UsageError("--json-log cannot be combined with twistd's --logger")
             return
         file = twistd.get("logfile") or ("-" if twistd.get("nodaemon") else "twistd.log")
         if file == "-" and not twistd.get("nodaemon"):
-            raise usage.UsageError("a daemon cannot log to stdout")
+            raise usage.UsageError("a daemon cannot log to stdout; pass -n or --logfile FILE to twistd")
         _log_choice.update(
             lines=logs.Lines(self.node_id, as_json=bool(self["json-log"])),
             level=self["log-level"],
@@ -374,11 +395,6 @@ class _Maker:
 
 def main(arguments: Sequence[str] | None = None) -> None:
     """The console script: run a node in the foreground until SIGTERM or SIGINT."""
-    given = sys.argv[1:] if arguments is None else arguments
     twistd = _Foreground()
-    try:
-        twistd.parseOptions(["--nodaemon", "--pidfile=", "paxosnode", *respell(given, SPELLINGS)])
-    except usage.UsageError as error:
-        print(f"paxosnode: {error}\nTry: paxosnode --help", file=sys.stderr)
-        raise SystemExit(EXIT_USAGE) from error
+    twistd.parseOptions(["--nodaemon", "--pidfile=", "paxosnode", *(sys.argv[1:] if arguments is None else arguments)])
     runApp(twistd)

@@ -58,9 +58,9 @@ def test_completion_completes(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     ("arguments", "complaint"),
     [
-        pytest.param(("balance", "17"), "Which cluster? There is no cluster.yml", id="no cluster is named"),
-        pytest.param((), "Which cluster? There is no cluster.yml", id="nor for the manual mode"),
-        pytest.param(("--bench",), "Which cluster? There is no cluster.yml", id="nor for the bench"),
+        pytest.param(("balance", "17"), "no cluster.yml found", id="no cluster is named"),
+        pytest.param((), "no cluster.yml found", id="nor for the manual mode"),
+        pytest.param(("--bench",), "no cluster.yml found", id="nor for the bench"),
         pytest.param(
             ("balance", "17", "--nodes", "x"), '--nodes: "x" has no port; write host:port', id="an address is wrong"
         ),

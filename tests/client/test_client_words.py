@@ -224,5 +224,5 @@ def test_the_cluster_that_paxoscluster_started_from_here_is_found(
     Path("cluster.yml").write_text(FILE.replace("demo", "newer"))
     settings = Settings()
     assert [settings.target("bank").cluster for _ in range(2)] == ["newer"] * 2
-    said = f"cluster.yml is meant; for the other cluster here, say --config {directory}/cluster.yml\n"
+    said = f"using cluster.yml; to select the other cluster, pass --config {directory}/cluster.yml\n"
     assert capsys.readouterr() == ("", said)

@@ -219,3 +219,9 @@ def test_importing_it_imports_no_part_of_a_node() -> None:
         name for name in modules if name.startswith(("paxos_twisted.core.multipaxos", "paxos_twisted.core.epaxos"))
     ]
     assert not {"twisted.internet.reactor", "sqlite3", "click", "rich", "prometheus_client"} & set(modules)
+
+
+def test_connect_uses_paxos_config(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PAXOS_CONFIG", str(tmp_path / "missing.yml"))
+    with pytest.raises(ValueError, match=r"missing\.yml"):
+        connect()

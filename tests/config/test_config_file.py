@@ -516,7 +516,7 @@ def test_the_data_directory_can_be_made_or_used(tmp_path: Path) -> None:
     where = "…/cluster.yml: data_dir of node 1 (nodes[0]): "
     assert check(tmp_path) == ""
     (tmp_path / "data").write_text("")
-    assert check(tmp_path) == where + "1 cannot be made in …/data, which is not a directory"
+    assert check(tmp_path) == where + "1 cannot be created in …/data, which is not a directory"
     (tmp_path / "data").unlink()
     (tmp_path / "data/1").mkdir(parents=True)
     assert check(tmp_path) == ""

@@ -86,7 +86,7 @@ def test_mistakes_for_programs(config: Path) -> None:
 @pytest.mark.parametrize(
     ("words", "code", "text"),
     [
-        pytest.param(["status"], 2, "Which cluster?", id="no configuration"),
+        pytest.param(["status"], 2, "no cluster.yml found", id="no configuration"),
         pytest.param(["-c", "/nowhere.yml", "status"], 2, "/nowhere.yml: cannot be read", id="one that is not there"),
         pytest.param(["-c", "CONFIG", "metrics", "9"], 2, "There is no node '9'; there are 1, 2, 3", id="unknown node"),
         pytest.param(["-c", "CONFIG", "metrics", "all"], 2, "of one node", id="metrics of all"),

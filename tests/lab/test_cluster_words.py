@@ -84,6 +84,6 @@ def test_all_programs_mean_the_cluster_that_runs_also_from_below(
         assert nearby_config() == nearby_config("kv") == store / "cluster.yml"
         assert capsys.readouterr().err == ""
     kill.make_context("kill", ["leader"])
-    assert f"local is meant; for the other cluster here, say --dir {store}" in capsys.readouterr().err
+    assert f"local; to select the other cluster, pass --dir {store}" in capsys.readouterr().err
     nearby_config("kv")
     assert f"type: paxoscluster up --dir {store}" in capsys.readouterr().err

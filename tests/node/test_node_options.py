@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -54,20 +55,19 @@ NODE = ("--config", "cluster.yml", "--node-id")
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
-        pytest.param([], "which configuration? Say --config FILE, or set PAXOS_CONFIG", id="no configuration"),
-        pytest.param(["-c", "cluster.yml"], "which node? Say --node-id N, or set PAXOS_NODE_ID", id="no node"),
+        pytest.param(["-c", "cluster.yml"], "missing node ID; pass --node-id N or set PAXOS_NODE_ID", id="no node"),
         pytest.param([*NODE, "one"], '--node-id: "one" is not a number', id="a node id that is no number"),
         pytest.param([*NODE, "-1"], '--node-id: "-1" is not a number', id="a negative node id"),
         pytest.param([*NODE, "2", "--listen", "7101"], '--listen: "7101" has no port; write host:port', id="listen"),
         pytest.param([*NODE, "2", "--http", "h:0"], '--http: "h:0": port 0 is not in 1..65535', id="http"),
         pytest.param(
             [*NODE, "2", "--log-level", "loud"],
-            '--log-level: "loud" is none of debug, info, warn, error, critical',
+            '--log-level: "loud" is not one of debug, info, warn, error, critical',
             id="log level",
         ),
         pytest.param(
             ["--config", "cluster.yml", "--check", "--http", "h:1"],
-            "--http belongs to one node: say --node-id N too",
+            "--http requires --node-id",
             id="a node's option without a node",
         ),
         pytest.param([*NODE, "2", "now"], "Wrong number of arguments.", id="an argument too many"),
@@ -84,11 +84,9 @@ def test_wrong_command_line_is_a_usage_error(arguments: list[str], said: str) ->
 @pytest.mark.usefixtures("folder")
 def test_an_address_does_not_move_to_the_leader_where_every_node_serves() -> None:
     Path("epaxos.yml").write_text(make_config(1, engine="epaxos"))
-    with pytest.raises(UsageError, match="--on-lead: with engine epaxos every node serves clients"):
+    with pytest.raises(UsageError, match="--on-lead is not supported by the epaxos engine"):
         parsed("--config", "epaxos.yml", "--node-id", "2", "--on-lead", "ip address add 192.0.2.10 dev eth0")
 
-
-FIRST = "paxosnode --config cluster.yml --node-id"
 
 BAD = """\
 bad.yml:2: application: "bnk" is not known; did you mean "bank"?
@@ -106,27 +104,26 @@ bad.yml:4: nodes: there are no nodes; write 1, 3, 5, 7 or 9 of them (2F+1 nodes 
         pytest.param(["-c", "bad.yml", "--check"], BAD, id="three problems at a check"),
         pytest.param(
             [*NODE, "1", "--data-dir", "bad.yml/1"],
-            "cluster.yml: data_dir of node 1 (nodes[0]): 1 cannot be made in %s/bad.yml, which is not a directory\n",
+            "cluster.yml: data_dir of node 1 (nodes[0]): 1 cannot be created in %s/bad.yml, which is not a directory\n",
             id="no directory for the data",
         ),
         pytest.param(
             [*NODE, "1"],
-            "cluster.yml: node 1 has no data in %s/data/1. To begin anew, type: " + FIRST + " 1 "
-            "--first-start\n"
-            "If it has run before, its disk is lost. The others then have to let it in: paxosctl members set "
+            "cluster.yml: node 1 has no data in %s/data/1. If it is new, add --first-start.\n"
+            "If the node has lost its data, add it back to the cluster with paxosctl members set "
             "(docs/running.md#change-the-members).\n",
             id="a start on an empty directory",
         ),
         pytest.param(
             [*NODE, "2", "--first-start"],
-            "cluster.yml: --first-start, but node 2 has data in %s/data/2 (node.db). To go on with it, type: "
-            + FIRST + " 2\n",
+            "cluster.yml: cannot use --first-start: node 2 has data in %s/data/2 (node.db). "
+            "Omit the option to restart it.\n",
             id="a first start on a full directory",
         ),
         pytest.param(
             [*NODE, "3", "--first-start"],
-            "cluster.yml: --first-start, but %s/data/3 is not empty (node.db.new), and has no log. If a first start or "
-            "`paxosctl restore` was broken off, empty the directory and do that again.\n",
+            "cluster.yml: cannot use --first-start: %s/data/3 is not empty (node.db.new) but has no database. "
+            "If initialization or `paxosctl restore` was interrupted, empty the directory and try again.\n",
             id="a first start on a directory that is half made",
         ),
     ],
@@ -174,7 +171,7 @@ def test_a_node_that_runs_is_not_started_again(folder: Path, capsys: pytest.Capt
             parsed(*NODE, "2")
     finally:
         lock.release()
-    assert capsys.readouterr().err == f"cluster.yml: node 2 runs already: process {os.getpid()}\n"
+    assert capsys.readouterr().err == f"cluster.yml: node 2 is already running with PID {os.getpid()}\n"
 
 
 @pytest.mark.usefixtures("folder")
@@ -221,7 +218,7 @@ def test_our_observer_writes_the_log_unless_twistd_was_told_otherwise() -> None:
     assert chosen(nodaemon=0) == ours
     assert chosen("--json-log", nodaemon=1, logfile="x") == ours
     assert chosen(nodaemon=1, logger="other") == "other"
-    with pytest.raises(UsageError, match="--json-log does not go together"):
+    with pytest.raises(UsageError, match="--json-log cannot be combined"):
         chosen("--json-log", nodaemon=1, logger="other")
     with pytest.raises(UsageError, match="a daemon cannot log to stdout"):
         chosen(nodaemon=0, logfile="-")
@@ -258,10 +255,47 @@ def test_check_as_a_process(folder: Path, command: list[str]) -> None:
 def test_wrong_command_line_as_a_process(folder: Path) -> None:
     code, out, err = run([*NODE_COMMAND, "--config", "cluster.yml"], folder)
     assert (code, out) == (2, "")
-    assert err == "paxosnode: which node? Say --node-id N, or set PAXOS_NODE_ID\nTry: paxosnode --help\n"
+    assert err == "paxosnode: missing node ID; pass --node-id N or set PAXOS_NODE_ID\nTry: paxosnode --help\n"
     code, out, err = run([*TWISTD_NODE, "--config", "cluster.yml"], folder)
-    assert code == 1
-    assert out.endswith("which node? Say --node-id N, or set PAXOS_NODE_ID\n")
+    assert (code, out) == (2, "")
+    assert err.splitlines() == [
+        "twistd paxosnode: missing node ID; pass --node-id N or set PAXOS_NODE_ID",
+        "Try: twistd paxosnode --help",
+    ]
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [([], "paxosctl config make"), (["--bogus"], "--bogus not recognized"), (["--pidfile=1.pid"], "go before")],
+)
+def test_twistd_errors_are_short(tmp_path: Path, arguments: list[str], message: str) -> None:
+    code, out, err = run([*TWISTD, "paxosnode", *arguments], tmp_path)
+    assert (code, out) == (2, "")
+    assert message in err
+    assert len(err.splitlines()) <= 3
+
+
+@pytest.mark.integration
+def test_daemon_reports_a_port_conflict_before_creating_data(tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        ports = [(listener.getsockname()[1], free_ports(1)[0])]
+        (tmp_path / "cluster.yml").write_text(make_config(0, ports=ports, more="security: clear"))
+        code, _, err = run([*TWISTD, "paxosnode", "--node-id", "1", "--first-start"], tmp_path)
+    assert code == 2
+    assert "address already in use" in err
+    assert not (tmp_path / "data").exists()
+
+
+@pytest.mark.parametrize("directory", [".", "data"])
+@pytest.mark.parametrize("selector", ["--node-id=2", "-uid=1"])
+def test_node_discovers_the_configuration(
+    folder: Path, monkeypatch: pytest.MonkeyPatch, directory: str, selector: str
+) -> None:
+    monkeypatch.chdir(directory)
+    options = parsed(selector)
+    assert options.node_id == 2
+    assert options.config.node(2).data_dir == folder / "data/2"
 
 
 @pytest.mark.integration
@@ -269,7 +303,7 @@ def test_node_refuses_to_run_without_assertions(folder: Path) -> None:
     command = [sys.executable, "-O", *NODE_COMMAND[1:], "--config", "cluster.yml", "--node-id", "2"]
     code, _, err = run(command, folder)
     assert code == 2
-    assert err.startswith("paxosnode: a node does not run under python -O: it relies on its assertions\n")
+    assert err.startswith("paxosnode: python -O is not supported because the node relies on assertions\n")
 
 
 @pytest.mark.integration
@@ -307,7 +341,7 @@ def test_node_starts_logs_as_asked_and_ends_on_sigterm(folder: Path) -> None:
     assert not [entry for entry in seen if entry["level"] not in ("debug", "info")]
     code, _, err = run(command, folder)
     assert code == 2
-    assert "one.yml: --first-start, but node 1 has data in" in err
+    assert "one.yml: cannot use --first-start: node 1 has data in" in err
     Path("one.yml").write_text(
         make_config(0, ports=[(port, http)], more="security: clear").replace("application: bank", "application: kv")
     )

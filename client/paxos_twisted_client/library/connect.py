@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypedDict, TypeV
 from paxos_twisted.address import parse_address
 from paxos_twisted.apps.kv.limits import KV_SILENCE_MS_MAX
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted.config.nearby import nearby_config
+from paxos_twisted.config.nearby import CONFIG_NOT_FOUND, find_config
 from paxos_twisted.identity import Identity, my_identity
 from paxos_twisted_client.cluster_file import Target, read_cluster_file
 from paxos_twisted_client.library.auctions import Auctions
@@ -173,10 +173,10 @@ def connect(
         certs = None if given == "clear" else Path()
         target = Target(options.get("cluster", "local"), application, addresses, certs)
     else:
-        path = nearby_config(application) if config is None else Path(config)
+        path = find_config(config, application)
         if path is None:
             raise ValueError(
-                "which cluster? There is no cluster.yml in this folder, and none was named. To start one here, type: "
+                f"{CONFIG_NOT_FOUND}. Pass its path to connect(), set PAXOS_CONFIG, or start a local cluster: "
                 f"paxoscluster up --application {application}"
             )
         if str(path) in APPLICATIONS and not path.exists():
