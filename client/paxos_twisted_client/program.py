@@ -116,7 +116,7 @@ def client_program(side: ClientSide, manual: ManualMode | None = None) -> click.
             _refuse_without_bench(ctx)
         if ctx.invoked_subcommand is not None:
             if given["bench"]:
-                raise click.UsageError(f"--bench and {ctx.invoked_subcommand} exclude each other")
+                raise click.UsageError(f"--bench and {ctx.invoked_subcommand} are mutually exclusive")
             return
         if given["bench"]:
             _run_bench(side, settings, **given)
@@ -145,7 +145,7 @@ def _refuse_without_bench(ctx: click.Context) -> None:
     for option in ctx.command.params:
         is_for_bench = isinstance(option, click.Option) and (option.help or "").startswith(BENCH)
         if is_for_bench and ctx.get_parameter_source(option.name or "") is ParameterSource.COMMANDLINE:
-            raise click.UsageError(f"{option.opts[0]} is for the bench; add --bench")
+            raise click.UsageError(f"{option.opts[0]} requires --bench")
 
 
 def _help(side: ClientSide) -> str:
@@ -160,7 +160,7 @@ def _bench_options(side: ClientSide) -> Callable[[Any], Any]:
     """The options that every bench has. A further one goes here, into `BenchPlan`, and into the plan of the report."""
     units = f"{side.unit}s"
     options = [
-        click.option("--bench", is_flag=True, help=f"Send many random {units} and measure."),
+        click.option("--bench", is_flag=True, help=f"Measure latency and throughput with random {units}."),
         click.option(
             "-n",
             "--requests",
@@ -174,14 +174,14 @@ def _bench_options(side: ClientSide) -> Callable[[Any], Any]:
             type=click.IntRange(1, BENCH_CLIENTS_MAX),
             default=1,
             show_default=True,
-            help="Bench: clients at once.",
+            help="Bench: number of concurrent clients.",
         ),
         click.option(
             "--outstanding",
             type=click.IntRange(1, OUTSTANDING_MAX),
             default=1,
             show_default=True,
-            help=f"Bench: open {units} of each client.",
+            help=f"Bench: {units} in flight per client.",
         ),
         *(
             [
@@ -199,8 +199,7 @@ def _bench_options(side: ClientSide) -> Callable[[Any], Any]:
         click.option(
             "--rate",
             type=click.FloatRange(0, min_open=True),
-            help=f"Bench: {units} per second of all clients together, sent at this rate even without answers "
-            "(open loop).",
+            help=f"Bench: {units} per second across all clients, sent without waiting for replies (open loop).",
         ),
         click.option("--share", is_flag=True, help="Bench: all clients share one connection."),
         click.option(
@@ -208,14 +207,14 @@ def _bench_options(side: ClientSide) -> Callable[[Any], Any]:
             type=click.Choice(TARGETS),
             default=FIRST,
             show_default=True,
-            help="Bench: the node to begin with: the first one named, all in turns, or the fastest one. Followers "
+            help="Bench: the node to contact: the first listed, each in turn, or the nearest. Followers "
             "redirect clients to the leader.",
         ),
         click.option("--seed", type=int, envvar="PAXOS_SEED", help=f"Bench: seed of the random {units}."),
         click.option(
             "--history",
             type=click.Path(dir_okay=False, path_type=Path),
-            help="Bench: record all requests and answers in this file.",
+            help="Bench: record all requests and replies in this file.",
         ),
         click.option(
             "--progress/--no-progress",
@@ -403,7 +402,7 @@ def _run_bench(side: ClientSide, settings: Settings, **given: Any) -> None:
     from paxos_twisted_client.report import bench_exit_code, print_json, print_tables  # noqa: PLC0415 - only here
 
     if len(given["ats"]) != len(given["runs"]):
-        raise click.UsageError("--at and --run belong together: one COMMAND for each K")
+        raise click.UsageError("--at and --run must be paired: one COMMAND for each K")
     seed = given["seed"] if given["seed"] is not None else secrets.randbelow(2**31)
     spread = len(starts(given["target"], settings.target(side.application).addresses))
     plan = BenchPlan(
@@ -422,7 +421,7 @@ def _run_bench(side: ClientSide, settings: Settings, **given: Any) -> None:
     pool_of = pool_maker(side, settings)
     addresses_of = _address_finder(side, settings, plan)
     if given["history"] and settings.age_ms:
-        raise click.UsageError("--history records what can be checked, and answers that may be --stale cannot")
+        raise click.UsageError("--history cannot be combined with --stale: stale reads are not linearizable")
     history = _open_history(given["history"], side)
     shows_progress = sys.stderr.isatty() if given["progress"] is None else given["progress"]
 
@@ -618,7 +617,7 @@ def react(run: Callable[[Any], Coroutine[Any, Any, int]]) -> None:
         if codes or end.code:
             raise
         # A signal stopped the reactor before we were done. Exit code 0 would claim success.
-        click.echo("interrupted: what was under way may or may not have been done", err=True)
+        click.echo("interrupted: requests in flight may or may not have been executed", err=True)
         raise SystemExit(EXIT_INTERRUPTED) from None
 
 

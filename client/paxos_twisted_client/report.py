@@ -5,7 +5,6 @@ from collections.abc import Sequence
 from time import monotonic_ns
 from typing import Any
 
-from rich import box
 from rich.console import Console
 from rich.table import Table
 from rich.text import Text
@@ -15,6 +14,7 @@ from paxos_twisted.clock import date_ns
 from paxos_twisted.streams import EXIT_UNWRITTEN
 from paxos_twisted_client.bench import Bench, BenchClient, Mark
 from paxos_twisted_client.connection import CAUSES, NS, TIMEOUTS
+from paxos_twisted_client.latency_table import LatencyTable
 from paxos_twisted_client.pool import Pool
 from paxos_twisted_client.statistics import (
     DEVIATION_METHOD,
@@ -107,61 +107,49 @@ def print_json(bench: Bench, console: Console) -> None:
 
 
 def print_tables(bench: Bench, console: Console) -> None:
-    """The report as tables: the lab's statistics first, then what went wrong, if anything."""
+    """Print the latency table, followed by throughput and request outcomes."""
     plan = bench.plan
     batches = f"batches of {plan.batch:,} " if bench.is_series else ""
-    what = f"{plan.clients} client{'s' * (plan.clients != 1)} x {plan.requests} {batches}{bench.side.unit}s"
-    how = f"{plan.outstanding} at a time" if plan.rate is None else f"{plan.rate:g} per second, open loop"
+    size = f"{plan.clients} client{'s' * (plan.clients != 1)} x {plan.requests} {batches}{bench.side.unit}s"
+    load = f"{plan.outstanding} in flight per client" if plan.rate is None else f"{plan.rate:g} per second, open loop"
     if plan.workload:
-        how += f", {bench.side.say_workload(plan.workload)}"
-    together = summarize(_rtts(bench))
-    table = Table(
-        title=f"{what}, {how}, seed {plan.seed}",
-        caption="round-trip times in ms; std dev of the sample (n-1); p99 by nearest rank",
-        box=box.SIMPLE_HEAD,
-        title_style="bold",
-        caption_style="dim",
-        title_justify="left",
-        caption_justify="left",
-        pad_edge=False,
-        padding=(0, 1, 0, 0),
-    )
-    table.add_column("client")
-    for name in ("answered", "mean", "min", "max", "median", "std dev", "p99", "max gap"):
-        table.add_column(name, justify="right")
+        load += f", {bench.side.say_workload(plan.workload)}"
+    total = summarize(_rtts(bench))
+    table = LatencyTable(max_decimals=3)
     if len(bench.clients) <= 32:
         for client in bench.clients:
             _row(table, str(client.process + 1), summarize(client.rtts_ns), client.gap.longest_ns)
     if len(bench.clients) > 1:
-        table.add_section()
-        _row(table, "together", together, _worst(bench).gap.longest_ns, style="bold")
+        _row(table, "total", total, _worst(bench).gap.longest_ns, style="bold")
+    console.print(Text(f"{size}, {load}, seed {plan.seed}", "bold"))
     console.print(table)
+    console.print(Text("Round-trip times in ms; sample (n-1) standard deviation; nearest-rank p99.", "dim"))
     console.print()
-    _print_service(bench, console, together.count)
+    _print_summary(bench, console, total.count * plan.batch)
 
 
-def _print_service(bench: Bench, console: Console, answered: int) -> None:
+def _print_summary(bench: Bench, console: Console, completed: int) -> None:
+    side = bench.side
     facts = Table.grid(padding=(0, 2))
-    facts.add_column(style="dim")
-    facts.add_column()
-    answered *= bench.plan.batch
-    rate = answered / bench.seconds if bench.seconds else 0.0
-    facts.add_row("throughput", f"{rate:,.0f} per second, in {bench.seconds:.2f} s")
-    rejected = sum(client.rejected for client in bench.clients)
-    facts.add_row("answers", f"{answered:,}; {rejected:,} of them rejected by {bench.side.server}")
-    refused = sum(client.refused for client in bench.clients)
+    facts.add_column(style="dim", no_wrap=True)
+    facts.add_column(overflow="fold")
+    rate = completed / bench.seconds if bench.seconds else 0.0
+    facts.add_row("throughput", f"{rate:,.0f} {side.unit}s/s over {bench.seconds:.2f} s")
+    outcome = f"{completed:,}"
+    if declined := sum(client.rejected for client in bench.clients):
+        outcome += f", including {declined:,} {side.rejected_label}"
+    facts.add_row("completed", outcome)
+    failed = sum(client.refused for client in bench.clients)
     unknown = sum(client.unknown for client in bench.clients)
-    unanswered = bench.total - bench.ended
-    facts.add_row("refused", Text(f"{refused:,}", "red" if refused else ""))
-    facts.add_row("unknown", Text(f"{unknown:,}", "red" if unknown else ""))
-    if unanswered:
-        facts.add_row("interrupted", Text.assemble((f"{unanswered:,}", "red"), " not sent or not answered"))
+    facts.add_row("failed", Text(f"{failed:,} (not executed)", "red") if failed else "0")
+    facts.add_row("outcome unknown", Text(f"{unknown:,} (may have been executed)", "red") if unknown else "0")
+    if unfinished := bench.total - bench.ended:
+        facts.add_row("interrupted", Text(f"{unfinished:,} (not sent, or still in flight)", "red"))
     gap = _gap(bench)
-    share = f", {gap['timeout_share']:.0%} of it waiting for timeouts" if gap["ms"] else ""
-    facts.add_row("longest gap", f"{gap['ms']:.1f} ms, client {gap['process'] + 1}{share}")
-    causes = {cause: count for cause, count in _reconnects(bench.pools).items() if count}
-    told = ", ".join(f"{cause.replace('_', ' ')} {count}" for cause, count in causes.items())
-    facts.add_row("reconnects", told or "none")
+    timeouts = f", {gap['timeout_share']:.0%} in timeouts" if gap["timeout_share"] else ""
+    facts.add_row("max gap", f"{gap['ms']:.1f} ms without a reply (client {gap['process'] + 1}{timeouts})")
+    causes = [f"{cause.replace('_', ' ')}: {count:,}" for cause, count in _reconnects(bench.pools).items() if count]
+    facts.add_row("reconnects", ", ".join(causes) or "none")
     for mark in bench.marks:
         when = "never reached" if mark.time_ns is None else f"{(mark.time_ns - bench.started_ns) / NS:.3f} s"
         facts.add_row(f"at {mark.at:,}", Text.assemble(f"{when}: {mark.command}", (_failure(mark), "red")))
@@ -176,11 +164,9 @@ def _failure(mark: Mark) -> str:
     return f" (failed: exit code {code})" if code > 0 else f" (failed: killed by signal {-code})"
 
 
-def _row(table: Table, name: str, summary: Summary, gap_ns: int, style: str = "") -> None:
+def _row(table: LatencyTable, name: str, summary: Summary, gap_ns: int, style: str = "") -> None:
     times = (summary.mean, summary.minimum, summary.maximum, summary.median, summary.deviation, summary.percentile_99)
-    table.add_row(
-        name, f"{summary.count:,}", *(f"{time / MS:.3f}" for time in times), f"{gap_ns / MS:.1f}", style=style
-    )
+    table.add_row(name, summary.count, [time_ns / MS for time_ns in (*times, gap_ns)], style)
 
 
 def _client_json(bench: Bench, client: BenchClient) -> dict[str, Any]:

@@ -133,6 +133,8 @@ class ClientSide(ABC):
     """A field that the manual mode asks for before the command, and that a line may consist of."""
     asked: str = "the rest"
     """What an empty line is followed by, in the greeting: "account, transaction and amount"."""
+    rejected_label: str = "declined by the application"
+    """The benchmark summary's description of results for which `is_rejected` is true."""
     rejected_key: str = "rejected"
     """Under which name the JSON report of the bench counts the answers that `is_rejected`."""
 

@@ -405,8 +405,8 @@ def test_tables_go_to_stdout_and_the_progress_to_stderr(live: Live, tmp_path: Pa
         tmp_path, "--bench", "-n", "100", "--clients", "2", "--progress", "--seed", "1", PAXOS_NODES=live.nodes()
     )
     assert done.returncode == 0
-    assert done.stdout.startswith("2 clients x 100 transactions, 1 at a time, seed 1")
-    assert "together" in done.stdout
+    assert done.stdout.startswith("2 clients x 100 transactions, 1 in flight per client, seed 1")
+    assert "total" in done.stdout
     assert "reconnects" in done.stdout
     assert "200/200" in done.stderr
     assert "\x1b" not in done.stdout

@@ -74,12 +74,14 @@ def test_completion_completes(monkeypatch: pytest.MonkeyPatch) -> None:
         pytest.param(("deposit", "x", "1", "--nodes", "a:1"), "account: 'x' is not a whole number", id="not a number"),
         pytest.param(("balance", "-1", "--nodes", "a:1"), "account: -1 is not an account number", id="a wrong account"),
         pytest.param(("balance", "1", "--timeout", "5"), "'5' is not a duration", id="a duration without a unit"),
-        pytest.param(("--bench", "balance", "1"), "--bench and balance exclude each other", id="two things at once"),
-        pytest.param(("-n", "5"), "-n is for the bench; add --bench", id="a number for nothing"),
-        pytest.param(("--share", "balance", "1"), "--share is for the bench", id="the bench's option for one command"),
+        pytest.param(
+            ("--bench", "balance", "1"), "--bench and balance are mutually exclusive", id="two things at once"
+        ),
+        pytest.param(("-n", "5"), "-n requires --bench", id="a number for nothing"),
+        pytest.param(("--share", "balance", "1"), "--share requires --bench", id="the bench's option for one command"),
         pytest.param(("--bench", "-n", "0"), "0 is not in the range", id="no requests"),
         pytest.param(("--bench", "--rate", "0"), "0.0 is not in the range", id="no rate"),
-        pytest.param(("--bench", "--at", "5", "--nodes", "a:1"), "--at and --run belong together", id="half a mark"),
+        pytest.param(("--bench", "--at", "5", "--nodes", "a:1"), "--at and --run must be paired", id="half a mark"),
         pytest.param(
             ("--bench", "--nodes", "a:1", "--identity", "clear", "--history", "no/such/folder"),
             "--history no/such/folder: No such file",

@@ -3,6 +3,7 @@
 import io
 import json
 import subprocess
+from array import array
 from errno import ENOSPC
 from typing import Any
 
@@ -291,9 +292,24 @@ def test_tables_fit_80_columns_and_json_is_json() -> None:
     assert "…" not in text
     first, header = text.splitlines()[0], text.splitlines()[2]
     assert first.startswith("3 clients x 40 transactions")
-    assert header.split() == ["client", "answered", "mean", "min", "max", "median", "std", "dev", "p99", "max", "gap"]
+    assert header.split() == ["client", "replies", "mean", "min", "max", "median", "std", "dev", "p99", "max", "gap"]
     assert "sample (n-1)" in text
     raw = Console(file=io.StringIO())
     print_json(played.bench, raw)
     assert json.loads(raw.file.getvalue())["together"]["answered"] == 120  # type: ignore[attr-defined]
+    played.stage.end()
+
+
+@pytest.mark.parametrize("latency_ms", [153, 1023, 123456])
+def test_large_latencies_fit_80_columns(latency_ms: int) -> None:
+    played = Played(BenchPlan(requests=40, clients=2)).play()
+    for client in played.bench.clients:
+        client.rtts_ns = array("q", [latency_ms * 1_000_000] * 40)
+        client.rejected = 3
+    output = io.StringIO()
+    print_tables(played.bench, Console(file=output, width=80))
+    (total,) = (line.split() for line in output.getvalue().splitlines() if "total" in line)
+    assert [float(cell) for cell in total[1:8]] == [80, *[latency_ms] * 4, 0, latency_ms]
+    assert "…" not in output.getvalue()
+    assert "80, including 6 declined (e.g. insufficient funds)" in output.getvalue()
     played.stage.end()

@@ -78,6 +78,7 @@ class BankSide(ClientSide):
     )
     asked_first = ACCOUNT  # [lab 5: account, transaction type, amount]
     asked = "account, transaction and amount"
+    rejected_label = "declined (e.g. insufficient funds)"
     rejected_key = "rejected_by_bank"
 
     def is_rejected(self, op: BankOp, result: BankResult) -> bool:

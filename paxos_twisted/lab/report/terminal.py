@@ -6,6 +6,7 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
+from paxos_twisted_client.latency_table import LatencyTable
 from rich import box
 from rich.console import Console, Group, RenderableType
 from rich.live import Live
@@ -143,14 +144,11 @@ def ending(scene: Scenario, *, is_brief: bool = False, is_interrupted: bool = Fa
 
 
 def clients_table(scene: Scenario) -> Group:
-    """The lab's statistics, a row for each client."""
-    table = Table(box=box.SIMPLE_HEAD, pad_edge=False, padding=(0, 1, 0, 0))
-    table.add_column("client", no_wrap=True)
-    for name in ("answered", "mean", "min", "max", "median", "std dev", "p99", "longest gap"):
-        table.add_column(name, justify="right", no_wrap=True)
+    """Render the latency statistics of each client."""
+    table = LatencyTable(max_decimals=2)
     for row in scene.clients:
-        times = (f"{row[key]:.2f}" for key in ("mean", "min", "max", "median", "stdev", "p99", "gap_ms"))
-        table.add_row(str(row["client"]), f"{row['count']:,}", *times, style="bold" if row is scene.clients[-1] else "")
+        times_ms = [row[key] for key in ("mean", "min", "max", "median", "stdev", "p99", "gap_ms")]
+        table.add_row(str(row["client"]), row["count"], times_ms, style="bold" if row is scene.clients[-1] else "")
     causes = ", ".join(f"{count} × {cause.replace('_', ' ')}" for cause, count in scene.reconnects.items())
     return Group(table, Text(f"round-trip times in ms · reconnections: {causes or 'none'}", "dim"))
 
