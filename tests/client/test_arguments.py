@@ -18,22 +18,25 @@ PROGRAMS = [
 ]
 
 
-def walk_commands(command: click.Command) -> Iterator[click.Command]:
-    yield command
-    if isinstance(command, click.Group):
-        context = click.Context(command)
-        for name in command.list_commands(context):
-            child = command.get_command(context, name)
+def make_context(command: click.Command, parent: click.Context | None = None) -> click.Context:
+    return click.Context(command, parent, **command.context_settings)
+
+
+def walk_commands(context: click.Context) -> Iterator[click.Context]:
+    yield context
+    if isinstance(context.command, click.Group):
+        for name in context.command.list_commands(context):
+            child = context.command.get_command(context, name)
             assert child is not None
-            yield from walk_commands(child)
+            yield from walk_commands(make_context(child, context))
 
 
 @pytest.mark.parametrize("module", PROGRAMS)
 @pytest.mark.parametrize("option", ["--bogus", "--bogus=10", "-Z"])
 def test_every_command_rejects_unknown_options(module: str, option: str) -> None:
-    for command in walk_commands(import_module(module).cli):
+    for context in walk_commands(make_context(import_module(module).cli)):
         with pytest.raises(click.NoSuchOption):
-            command.make_context(command.name, [option])
+            context.command.parse_args(context, [option])
 
 
 @pytest.mark.parametrize(
@@ -66,7 +69,7 @@ def test_invalid_option_between_arguments_exits_with_2(line: str, message: str) 
 )
 def test_values_may_start_with_a_dash(line: str, expected: dict[str, object]) -> None:
     name, *words = line.split()
-    params = kvclient.cli.commands[name].make_context(name, words).params
+    params = kvclient.cli.commands[name].make_context(name, words, make_context(kvclient.cli)).params
     assert {key: params[key] for key in expected} == expected
 
 

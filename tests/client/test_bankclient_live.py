@@ -373,7 +373,7 @@ def test_an_interrupted_transaction_does_not_look_done(live: Live, tmp_path: Pat
         process.send_signal(number)
         out, err = process.communicate(timeout=LIMIT_S)
     assert (process.returncode, out) == (130, "")
-    assert err == "interrupted: what was under way may or may not have been done\n"
+    assert err == "interrupted: requests in flight may or may not have been executed\n"
 
 
 def live_long_enough(live: Live, process: "subprocess.Popen[str]", requests: int = 100, hellos: int = 0) -> None:
