@@ -341,7 +341,7 @@ def with_token(folder: Path, token: str) -> Identity:
 def _read_token(file: Path) -> str:
     try:
         if (mode := stat.S_IMODE(file.stat().st_mode)) & 0o027:
-            raise IdentityError(f"{file} is open to others (mode {mode:04o}); type: chmod 600 {file}")
+            raise IdentityError(f"{file} is accessible to other users (mode {mode:04o}); run: chmod 600 {file}")
         return file.read_text("ascii", "replace")
     except OSError as error:
         raise IdentityError(f"{file} cannot be read: {error.strerror}") from error
@@ -388,7 +388,7 @@ def read(file: Path) -> Papers:
         except OSError as error:
             raise IdentityError(f"{part} cannot be read: {error.strerror}") from error
         if part is key and mode & 0o027:
-            raise IdentityError(f"{key} is open to others (mode {mode:04o}); type: chmod 600 {key}")
+            raise IdentityError(f"{key} is accessible to other users (mode {mode:04o}); run: chmod 600 {key}")
     try:
         dials = _context(ssl.PROTOCOL_TLS_CLIENT, authority)
         accepts = _context(ssl.PROTOCOL_TLS_SERVER, authority)
@@ -398,7 +398,7 @@ def read(file: Path) -> Papers:
     revoked = _revoked_in(file.parent)
     if is_guest:
         if not dials.get_ca_certs():
-            raise IdentityError(f"{authority} is not the certificate of an authority")
+            raise IdentityError(f"{authority} is not a CA certificate")
         names: Any = dials.get_ca_certs()[0].get("subjectAltName", ())
         cluster = dict(names).get("URI", "").removeprefix("spiffe://")
         return Papers(file, Who(cluster, *GUEST[1:]), math.inf, dials, accepts, revoked=revoked)

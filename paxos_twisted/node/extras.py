@@ -44,7 +44,7 @@ def check_skip_slots(engine: str, members: tuple[NodeId, ...], node: NodeId) -> 
         SkipSlotsError: it may not.
     """
     if engine != "multipaxos":
-        raise SkipSlotsError(f"slots are Multi-Paxos'; this cluster runs {engine}")
+        raise SkipSlotsError(f"--skip-slots requires Multi-Paxos; this cluster runs {engine}")
     if node != max(members):
         raise SkipSlotsError(f"only the initial leader may skip slots: node {max(members)} (uid 0), not node {node}")
 

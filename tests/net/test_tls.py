@@ -465,7 +465,7 @@ def of_another_cluster(folder: Path) -> None:
 @pytest.mark.parametrize(
     ("spoil", "complaint"),
     [
-        (open_to_all, "operator.key is open to others (mode 0644); type: chmod 600 "),
+        (open_to_all, "operator.key is accessible to other users (mode 0644); run: chmod 600 "),
         (without_authority, "ca.crt does not exist; where the cluster was made, type: paxosctl certs make"),
         (with_another_key, "operator.key is not the key of "),
         (of_another_cluster, "operator.crt was not signed by "),
@@ -483,7 +483,7 @@ def test_an_identity_that_cannot_be_used(tmp_path: Path, spoil: Callable[[Path],
 def test_who_has_a_token_is_told_that_the_authority_is_none(tmp_path: Path) -> None:
     issue(tmp_path, "demo", {1: []})
     (tmp_path / "node-1.crt").replace(tmp_path / "ca.crt")
-    with pytest.raises(IdentityError, match="is not the certificate of an authority"):
+    with pytest.raises(IdentityError, match="is not a CA certificate"):
         identity.with_token(tmp_path, "ann:secret")
 
 
