@@ -68,7 +68,7 @@ class HttpService(Service):
         try:
             self.port = self._sockets.listen(self._where, self._site, 512)
         except CannotListenError as error:
-            self._on_failure(f"cannot answer HTTP on {self._where}: {error.socketError}")
+            self._on_failure(f"cannot listen for HTTP on {self._where}: {error.socketError}")
 
     def stopService(self) -> Any:
         """Stop listening."""
