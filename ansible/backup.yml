@@ -1,7 +1,7 @@
 ---
-# Back the cluster up by a timer, on the first host of the group clients. The oldest backups go when there are more than
-# backup_keep. When the newest one is too old, PaxosBackupOld fires.
-# This playbook makes a first backup, and ends with restore.yml, which tries it.
+# Schedule backups with a systemd timer on the first host in the clients group, and keep the latest backup_keep of them. The
+# PaxosBackupOld alert fires when the latest backup is too old. This playbook also takes a backup immediately and verifies it
+# with restore.yml.
 #
 #   ansible-playbook backup.yml
 #   ansible-playbook backup.yml -e backup_folder=/mnt/elsewhere -e backup_calendar=hourly -e backup_keep=48
@@ -11,12 +11,12 @@
   vars:
     preflight_required_hosts: ["clients[0]"]
 
-- name: Back up
+- name: Schedule backups
   hosts: clients[0]
   gather_facts: false
   become: true
   roles:
     - role: backup
 
-- name: Try it
+- name: Verify the backup
   ansible.builtin.import_playbook: restore.yml

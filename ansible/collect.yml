@@ -1,6 +1,6 @@
 ---
-# Everything one needs to find out what happened, in one archive on the controller: logs, metrics, status and
-# configurations. Secrets are left out.
+# Collect logs, metrics, status and configuration from all hosts into one archive on the controller. The archive includes no
+# key files or data directories. See "What is safe to share" in docs/security.md.
 #
 #   ansible-playbook collect.yml -e collect_since=-1h
 
@@ -9,7 +9,7 @@
   vars:
     preflight_strict: false
 
-- name: Collect
+- name: Collect diagnostics
   hosts: all
   gather_facts: false
   become: true
@@ -17,12 +17,12 @@
     collect_since: -2h
     collect_to: "{{ playbook_dir | dirname }}/reports/collect-{{ now(fmt='%Y%m%d-%H%M%S') }}"
   tasks:
-    - name: Agree on one place
+    - name: Set the output directory
       ansible.builtin.set_fact:
         collect_folder: "{{ collect_to }}"
       run_once: true
 
-    - name: Gather on the machine
+    - name: Create the diagnostics archive on the host
       ansible.builtin.script:
         cmd: >-
           files/collect.sh {{ collect_since | quote }}
@@ -32,7 +32,7 @@
       ignore_unreachable: true
       failed_when: false
 
-    - name: Make the folder
+    - name: Create the output directory
       ansible.builtin.file:
         path: "{{ collect_folder }}"
         state: directory
@@ -41,7 +41,7 @@
       delegate_to: localhost
       run_once: true
 
-    - name: Fetch it
+    - name: Fetch the host's archive
       ansible.builtin.fetch:
         src: /run/paxos-collect.tar.gz
         dest: "{{ collect_folder }}/{{ inventory_hostname }}.tar.gz"
@@ -50,14 +50,14 @@
       failed_when: false
       changed_when: false
 
-    - name: Remove it from the machine
+    - name: Remove the archive from the host
       ansible.builtin.file:
         path: /run/paxos-collect.tar.gz
         state: absent
       ignore_unreachable: true
       changed_when: false
 
-    - name: Put all of it into one archive
+    - name: Combine the archives
       ansible.builtin.command:
         argv:
           - tar
@@ -71,7 +71,7 @@
       delegate_to: localhost
       run_once: true
 
-    - name: Remove the parts
+    - name: Remove the per-host archives
       ansible.builtin.file:
         path: "{{ collect_folder }}"
         state: absent
@@ -80,7 +80,7 @@
       delegate_to: localhost
       run_once: true
 
-    - name: Say where it is
+    - name: Print the archive path
       ansible.builtin.debug:
         msg: "{{ collect_folder }}.tar.gz"
       run_once: true

@@ -1,17 +1,17 @@
 ---
-# From bare machines to a serving, monitored cluster. A second run changes nothing. docs/running.md explains it.
+# Deploy a cluster and its monitoring. This playbook is idempotent. See docs/running.md.
 #
-#   ansible-playbook deploy.yml                       the machines of inventories/lab
-#   ansible-playbook deploy.yml --check --diff        what it would change
-#   ansible-playbook deploy.yml --tags monitoring     only Prometheus and all around it; or: grafana, nodes, clients
-#   ansible-playbook deploy.yml --tags verify         look whether all works, and change no machine
-#   ansible-playbook deploy.yml -e deploy_stop_all=yes   for changes that all nodes must make at the same time
-#   ansible-playbook deploy.yml -e paxosnode_backup=FILE  a new cluster that begins with this backup
+#   ansible-playbook deploy.yml                       deploy to inventories/lab
+#   ansible-playbook deploy.yml --check --diff        preview the changes
+#   ansible-playbook deploy.yml --tags monitoring     deploy only the monitoring; other tags: grafana, nodes, clients
+#   ansible-playbook deploy.yml --tags verify         verify the deployment without changing any host
+#   ansible-playbook deploy.yml -e deploy_stop_all=yes   stop all nodes to change a cluster-wide setting
+#   ansible-playbook deploy.yml -e paxosnode_backup=FILE  create a new cluster from a backup
 
 - name: Install and configure
   ansible.builtin.import_playbook: prepare.yml
 
-- name: Restart nodes whose program or configuration has changed, one at a time
+- name: Restart nodes whose release or configuration changed, one at a time
   hosts: paxosnodes
   gather_facts: false
   become: true
@@ -50,7 +50,7 @@
   roles:
     - role: bankclient
 
-- name: Watch the machines
+- name: Deploy node_exporter
   hosts: all
   gather_facts: false
   become: true
@@ -58,7 +58,7 @@
   roles:
     - role: node_exporter
 
-- name: Watch the cluster
+- name: Deploy Prometheus, Alertmanager and Grafana
   hosts: monitoring
   gather_facts: false
   become: true
@@ -74,8 +74,8 @@
   become: true
   tags: [verify]
   tasks:
-    # scale.yml does it at its end.
-    - name: Compare the nodes
+    # scale.yml runs this check itself, after it stops the test load.
+    - name: Verify that the replicas are consistent
       ansible.builtin.include_role:
         name: cluster
         tasks_from: compare

@@ -1,39 +1,39 @@
 ---
-# Remove the cluster with all its data, its clients and its monitoring from the machines. There is no way back.
+# Remove the cluster, including all data, the clients and the monitoring configuration. This cannot be undone.
 #
 #   ansible-playbook destroy.yml -e confirm=yes
-#   ansible-playbook destroy.yml -e confirm=yes -e destroy_packages=yes   also the Debian packages that deploy.yml installed
+#   ansible-playbook destroy.yml -e confirm=yes -e destroy_packages=yes   also purge the monitoring packages
 
 - name: Check the inventory
   ansible.builtin.import_playbook: check_inventory.yml
   vars:
     preflight_strict: false
 
-- name: Ask
+- name: Confirm the removal
   hosts: all
   gather_facts: false
   tasks:
-    - name: Check that it is meant
+    - name: Require confirm=yes
       ansible.builtin.assert:
         that: confirm | default('no') | string | lower in ['yes', 'true']
         quiet: true
         fail_msg: >-
-          This removes the cluster with all its data from {{ ansible_play_hosts_all | join(', ') }}. Nothing was touched. If you mean
-          it, say -e confirm=yes.
+          This removes the cluster and all its data from {{ ansible_play_hosts_all | join(', ') }}.
+          No changes were made. To proceed, pass -e confirm=yes.
       run_once: true
 
-- name: Remove the nodes, also those that have left
+- name: Remove current and former nodes
   hosts: all
   gather_facts: false
   become: true
   tasks:
-    - name: Look at the machine
+    - name: Gather host facts
       paxos_facts:
         data_dir: /var/lib/paxosnode
         config: /etc/paxosnode/cluster.yml
       register: destroy_machine
 
-    - name: Leave alone a machine that was never a node of this cluster
+    - name: Skip hosts that were never members of this cluster
       ansible.builtin.meta: end_host
       when: inventory_hostname not in groups['paxosnodes'] and destroy_machine.facts | cluster_of != cluster_name | default('lab') | string
 
@@ -44,51 +44,51 @@
         state: stopped
       when: destroy_machine.facts.unit.exists
 
-    - name: Look for its data
+    - name: Find the node's data files
       ansible.builtin.find:
         paths: /var/lib/paxosnode
         file_type: any
         excludes: lost+found
       register: destroy_data
 
-    - name: Remove its data, its configuration and its unit
+    - name: Remove the node's data, configuration and systemd unit
       paxos_files:
         absent: >-
           {{ destroy_data.files | map(attribute='path') + ([] if destroy_machine.facts.data.is_mount else ['/var/lib/paxosnode'])
              + ['/etc/paxosnode', '/etc/systemd/system/paxosnode.service', '/run/systemd/system/paxosnode.service.d'] }}
 
-    - name: Remove its user
+    - name: Remove the service account
       ansible.builtin.user:
         name: paxosnode
         state: absent
 
-- name: Remove the programs
+- name: Uninstall the software
   hosts: paxosnodes:clients
   gather_facts: false
   become: true
   vars:
     destroy_programs: "{{ cluster_install_dir | default('/opt/paxos-twisted') }}"
   tasks:
-    - name: Remove the commands from the path
+    - name: Remove the command symlinks from /usr/local/bin
       ansible.builtin.command:
         argv: [find, /usr/local/bin, -maxdepth, "1", -lname, "{{ destroy_programs }}/*", -print, -delete]
       register: destroy_commands
       changed_when: destroy_commands.stdout | length > 0
 
-    - name: Look for the backups, and for the service that updates the targets
+    - name: Find the backup timers and the target discovery service
       ansible.builtin.find:
         paths: /etc/systemd/system
         patterns: [paxos-backup.timer, paxos-backup-trial.timer, paxos-targets.service]
       register: destroy_units
 
-    - name: Stop them
+    - name: Stop and disable the backup timers and the target discovery service
       ansible.builtin.systemd_service:
         name: "{{ item }}"
         enabled: false
         state: stopped
       loop: "{{ destroy_units.files | map(attribute='path') | map('basename') }}"
 
-    - name: Look for the releases
+    - name: Find installed releases
       ansible.builtin.find:
         paths: "{{ destroy_programs }}"
         file_type: any
@@ -96,13 +96,13 @@
         use_regex: true
       register: destroy_releases
 
-    - name: Remove the releases, and their folder if nothing else is in it
+    - name: Remove the releases, and the installation directory if it has no other files
       paxos_files:
         absent: >-
           {{ destroy_releases.files | map(attribute='path')
              + ([destroy_programs] if destroy_releases.matched == destroy_releases.examined > 0 and destroy_programs is search('paxos') else []) }}
 
-    - name: Remove the settings and the backups' units
+    - name: Remove the client configuration and the backup jobs
       paxos_files:
         absent:
           - /etc/paxos-twisted
@@ -117,7 +117,7 @@
           - /var/lib/prometheus/node-exporter/paxos_backup.prom
           - /var/lib/prometheus/node-exporter/paxos_backup_trial.prom
 
-    - name: Forget the unit
+    - name: Reload systemd
       ansible.builtin.systemd_service:
         daemon_reload: true
 
@@ -158,5 +158,5 @@
       ansible.builtin.include_role:
         name: cluster
         tasks_from: forget
-      when: groups['paxosnodes'] is subset(ansible_play_hosts_all) # else, with --limit, the other nodes need them
+      when: groups['paxosnodes'] is subset(ansible_play_hosts_all) # with --limit, the remaining nodes still need them
       run_once: true

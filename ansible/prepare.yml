@@ -1,35 +1,35 @@
 ---
-# Bring program and settings to all machines, and start what does not run. Nothing that runs is restarted. deploy.yml and
-# upgrade.yml begin with it.
+# Install the release and the configuration on all hosts, and start stopped nodes. Running nodes are not restarted unless
+# deploy_stop_all is set. deploy.yml and upgrade.yml import this playbook.
 
 - name: Check the inventory
   ansible.builtin.import_playbook: check_inventory.yml
 
-# Without any_errors_fatal: a machine that cannot be reached is to be told in a sentence, together with all others.
-- name: Check the machines
+# any_errors_fatal is off so that unreachable hosts are reported together with all other problems.
+- name: Run host preflight checks
   hosts: all
   gather_facts: false
   become: true
   tags: [always]
   tasks:
-    - name: Check the machines
+    - name: Run host preflight checks
       ansible.builtin.include_role:
         name: cluster
         tasks_from: machines
 
-- name: Check the cluster
+- name: Run cluster preflight checks
   hosts: paxosnodes
   gather_facts: false
   become: true
   any_errors_fatal: true
   tags: [always]
   tasks:
-    - name: Check the cluster
+    - name: Run cluster preflight checks
       ansible.builtin.include_role:
         name: cluster
         tasks_from: nodes
 
-- name: Install the programs
+- name: Install the software
   hosts: paxosnodes:clients
   gather_facts: false
   become: true
@@ -55,8 +55,8 @@
   roles:
     - role: paxosnode
 
-# Not before they have accepted the release and their settings: they could not be started again.
-- name: Stop all nodes, if they were told to
+# Stop the nodes only after the release and the configuration have been validated. Otherwise they might fail to start again.
+- name: Stop all nodes if deploy_stop_all is set
   hosts: paxosnodes
   gather_facts: false
   become: true
@@ -71,20 +71,21 @@
         - deploy_stop_all | default(false) | bool
         - cluster_machine.facts.unit.exists
 
-# Not before the nodes have accepted the release: one that is too old for the cluster could not even make a backup.
-- name: Use the commands of the release
+# This must follow the node preflight checks. The tools of a release that is too old for the cluster cannot even take a
+# backup.
+- name: Activate the release's command-line tools
   hosts: paxosnodes:clients
   gather_facts: false
   become: true
   any_errors_fatal: true
   tags: [nodes, clients]
   tasks:
-    - name: Use the commands of the release
+    - name: Activate the release's command-line tools
       ansible.builtin.include_role:
         name: cluster
         tasks_from: commands
 
-- name: Start nodes that do not run
+- name: Start stopped nodes
   hosts: paxosnodes
   gather_facts: false
   become: true

@@ -1,6 +1,5 @@
 ---
-# Give nodes and clients new certificates, while clients go on working. Nothing is restarted. Ends when every node uses its
-# new one.
+# Renew all certificates without downtime or restarts. The playbook waits until every node has loaded its new certificate.
 #
 #   ansible-playbook renew.yml
 
@@ -9,72 +8,72 @@
   vars:
     preflight_required_hosts: [paxosnodes]
 
-- name: Check the machines
+- name: Run host preflight checks
   hosts: all
   gather_facts: false
   become: true
   tasks:
-    - name: Check the machines
+    - name: Run host preflight checks
       ansible.builtin.include_role:
         name: cluster
         tasks_from: machines
 
-- name: Make the certificates
+- name: Issue new certificates
   hosts: paxosnodes
   gather_facts: false
   become: true
   any_errors_fatal: true
   tasks:
-    - name: Check the cluster, and make them
+    - name: Run cluster preflight checks and reissue all certificates
       ansible.builtin.include_role:
         name: cluster
         tasks_from: nodes
       vars:
         cluster_renew_all: "{{ not ansible_check_mode }}"
 
-- name: Begin a load
+- name: Start the test load
   hosts: clients
   gather_facts: false
   become: true
   tasks:
-    - name: Begin a load
+    - name: Start the test load
       ansible.builtin.include_role:
         name: cluster
         tasks_from: load
 
-- name: Give them to the nodes
+- name: Install the node certificates
   hosts: paxosnodes
   gather_facts: false
   become: true
   any_errors_fatal: true
   tasks:
-    - name: Write its certificate
+    - name: Install the certificate
       ansible.builtin.include_role:
         name: paxosnode
         tasks_from: renew
 
-- name: Give one to Prometheus
+- name: Install the Prometheus certificate
   hosts: monitoring
   gather_facts: false
   become: true
   tags: [monitoring]
   tasks:
-    - name: Write its certificate
+    - name: Install the certificate
       ansible.builtin.include_role:
         name: prometheus
         tasks_from: certificate
 
-- name: Give them to the clients, and judge
+- name: Install the client certificates and verify the cluster
   hosts: clients
   gather_facts: false
   become: true
   tasks:
-    - name: Write its certificate
+    - name: Install the certificate
       ansible.builtin.include_role:
         name: bankclient
         tasks_from: certificate
 
-    - name: End the load and judge
+    - name: Stop the test load and verify the cluster
       ansible.builtin.include_role:
         name: cluster
-        tasks_from: judge
+        tasks_from: stop_load

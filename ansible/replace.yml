@@ -1,7 +1,7 @@
 ---
-# Replace a node whose disk or machine is lost, while clients go on working: it begins anew, and gets the data from the
-# others. If its machine is another one, write that into the inventory first. What is left of its data is kept beside the
-# new one. With cluster_load it fails if a single command failed.
+# Replace a node that lost its disk or host, without downtime. The node starts empty and copies the state from its peers. If
+# it moves to another host, update the inventory first. Any old data directory is renamed, not deleted. With cluster_load,
+# the playbook fails if any client request fails.
 #
 #   ansible-playbook replace.yml -e replace_node=node2
 
@@ -10,44 +10,44 @@
   vars:
     preflight_required_hosts: ["{{ replace_node if replace_node | default('') in groups['paxosnodes'] else 'paxosnodes' }}"]
 
-- name: Check the machines
+- name: Run host preflight checks
   hosts: all
   gather_facts: false
   become: true
   tasks:
-    - name: Check which node is meant
+    - name: Validate replace_node
       ansible.builtin.assert:
         that: replace_node | default('') in groups['paxosnodes']
         quiet: true
-        fail_msg: "Say which node to replace, such as -e replace_node={{ groups['paxosnodes'] | first }}. Nothing was touched."
+        fail_msg: "replace_node must name a host in paxosnodes, such as -e replace_node={{ groups['paxosnodes'] | first }}. No changes were made."
       run_once: true
 
-    - name: Check the machines
+    - name: Run host preflight checks
       ansible.builtin.include_role:
         name: cluster
         tasks_from: machines
 
-- name: Check the cluster
+- name: Run cluster preflight checks
   hosts: paxosnodes
   gather_facts: false
   become: true
   any_errors_fatal: true
   tasks:
-    - name: Check the cluster
+    - name: Run cluster preflight checks
       ansible.builtin.include_role:
         name: cluster
         tasks_from: nodes
         public: true
 
-    - name: Ask whether the node serves
+    - name: Query the node's readiness
       ansible.builtin.uri:
         url: http://{{ cluster_nodes_known | selectattr('host', 'equalto', inventory_hostname) | map(attribute='http') | first }}/readyz
       register: replace_ready
       failed_when: false
       check_mode: false
 
-    # After a rescue they are fewer than the inventory names.
-    - name: Ask it who the members are
+    # After `paxosctl rescue`, the cluster has fewer members than the inventory lists.
+    - name: Query the cluster membership
       ansible.builtin.command:
         argv: [/usr/local/bin/paxosctl, --config, "{{ cluster_node_config }}", --output, json, members]
       register: replace_members
@@ -55,21 +55,22 @@
       check_mode: false
       when: replace_ready.status == 200 and inventory_hostname != replace_node
 
-    - name: Check that the others can go on
+    - name: Check that the remaining nodes form a quorum
       ansible.builtin.assert:
-        that: replace_told | length > replace_count | int // 2
+        that: replace_responses | length > replace_count | int // 2
         quiet: true
         fail_msg: >-
-          Without {{ replace_node }}, {{ replace_told | length }} of {{ replace_count }} members serve. A majority must, to let a
-          new node in. Nothing was touched. Start the others, or see "When most nodes are lost" in docs/running.md.
+          Without {{ replace_node }}, only {{ replace_responses | length }} of {{ replace_count }} members are ready. Adding a
+          node requires a quorum. No changes were made. Start the other nodes, or see "When most nodes are lost" in
+          docs/running.md.
       vars:
-        replace_told: >-
+        replace_responses: >-
           {{ groups['paxosnodes'] | map('extract', hostvars, 'replace_members') | selectattr('stdout', 'defined')
              | map(attribute='stdout') | map('from_json') }}
-        replace_count: "{{ (replace_told[0].members if replace_told | length > 0 else groups['paxosnodes']) | length }}"
+        replace_count: "{{ (replace_responses[0].members if replace_responses | length > 0 else groups['paxosnodes']) | length }}"
       run_once: true
 
-- name: Put its old data aside
+- name: Rename the old data directory
   hosts: "{{ replace_node | default([]) }}"
   gather_facts: false
   become: true
@@ -80,10 +81,10 @@
         state: stopped
       when: cluster_machine.facts.unit.exists
 
-    - name: Put its old data aside
+    - name: Rename the old data directory
       ansible.builtin.shell: mv /var/lib/paxosnode/data "/var/lib/paxosnode/data-until-$(date +%Y%m%d-%H%M%S)"
       changed_when: true
       when: cluster_machine.facts.data.has_log
 
-- name: Let it in
+- name: Add the replacement node to the cluster
   ansible.builtin.import_playbook: scale.yml

@@ -1,3 +1,3 @@
 ---
-# Nothing: the playbooks use modules of ansible-core only, so that one small package is all a controller needs.
+# The playbooks need only ansible-core.
 collections: []

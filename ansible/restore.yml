@@ -1,18 +1,18 @@
 ---
-# Try the newest backup, now and each week: restore it as a second cluster, beside the backups and for a moment. Its state
-# must be that of the backup, else this playbook fails. When that has not succeeded for a week, PaxosBackupUntried fires.
-# The cluster of the inventory is not touched. backup.yml ends with this; both need the same backup_folder.
+# Verify the latest backup, now and weekly, by restoring it into a temporary cluster on the backup host and comparing state
+# hashes. The PaxosBackupUntried alert fires after a week without a successful test. The deployed cluster is not modified.
+# backup.yml imports this playbook, and both must use the same backup_folder.
 #
 #   ansible-playbook restore.yml
 #
-# To bring a backup back for good, give it to machines that have no data: ansible-playbook deploy.yml -e paxosnode_backup=FILE
+# To recover a cluster from a backup, deploy to hosts without data: ansible-playbook deploy.yml -e paxosnode_backup=FILE
 
 - name: Check the inventory
   ansible.builtin.import_playbook: check_inventory.yml
   vars:
     preflight_required_hosts: ["clients[0]"]
 
-- name: Try the newest backup
+- name: Verify the latest backup with a test restore
   hosts: clients[0]
   gather_facts: false
   become: true

@@ -1,6 +1,6 @@
 ---
-# Restart every node, one at a time, the leader last, while clients go on working. Fails if a single command of
-# cluster_load failed, or if leadership moved more than once.
+# Restart the nodes one at a time, leader last, without downtime. The playbook fails if the leader changes more than once or,
+# with cluster_load, if any client request fails.
 #
 #   ansible-playbook rolling_restart.yml
 
@@ -9,41 +9,41 @@
   vars:
     preflight_required_hosts: [paxosnodes, clients]
 
-- name: Note the time on each node
+- name: Record the start time on each node
   hosts: paxosnodes
   gather_facts: false
   become: true
   tasks:
-    - name: Note the time
+    - name: Record the start time
       ansible.builtin.command:
         argv: [date, "+%s"]
       register: rolling_begun
       changed_when: false
 
-- name: Look at the cluster and begin the load
+- name: Plan the restart and start the test load
   hosts: clients
   gather_facts: false
   become: true
   tasks:
-    - name: Compare the nodes
+    - name: Verify that the replicas are consistent
       ansible.builtin.include_role:
         name: cluster
         tasks_from: compare
 
-    - name: Know who leads, and in which order to restart
+    - name: Identify the leader
       ansible.builtin.set_fact:
-        # The one with the highest id, where nobody leads alone; 0 where nobody does.
+        # If several nodes report that they lead, use the highest ID. If none does, use 0.
         rolling_leader: "{{ ([0] + rolling_nodes | selectattr('role', 'equalto', 'leader') | map(attribute='node') | list) | max }}"
       vars:
         rolling_nodes: "{{ (cluster_compared.stdout | from_json).nodes.values() }}"
       run_once: true
 
-    - name: Begin a load
+    - name: Start the test load
       ansible.builtin.include_role:
         name: cluster
         tasks_from: load
 
-    - name: Say in which order the nodes are restarted
+    - name: Group the nodes so that the leader restarts last
       ansible.builtin.add_host:
         name: "{{ item }}"
         groups: "{{ 'rolling_leader' if hostvars[item].paxosnode_id | int == rolling_leader | int else 'rolling_followers' }}"
@@ -65,12 +65,12 @@
       vars:
         paxosnode_restart: "{{ cluster_release is not defined }}"
 
-- name: Count how often leadership moved
+- name: Count leader changes
   hosts: paxosnodes
   gather_facts: false
   become: true
   tasks:
-    - name: Read from the log how often this node began to lead
+    - name: Find the node's election wins in the journal
       ansible.builtin.command:
         argv:
           - journalctl
@@ -83,25 +83,25 @@
       changed_when: false
       failed_when: rolling_led.rc not in [0, 1] or rolling_led.stderr | length > 0
 
-- name: End the load and judge
+- name: Stop the test load and verify the cluster
   hosts: clients
   gather_facts: false
   become: true
   tasks:
-    - name: End the load and judge
+    - name: Stop the test load and verify the cluster
       ansible.builtin.include_role:
         name: cluster
-        tasks_from: judge
+        tasks_from: stop_load
 
-    - name: Check how often leadership moved
+    - name: Check the number of leader changes
       ansible.builtin.assert:
         that: rolling_moves | int <= (2 if rolling_profile == 'lab' else 1)
         success_msg: >-
-          {{ 'nobody leads: every node serves' if rolling_leader | int == 0 and rolling_moves | int == 0
+          {{ 'the cluster has no leader; every node serves requests' if rolling_leader | int == 0 and rolling_moves | int == 0
              else 'leadership moved ' ~ rolling_moves ~ ' time(s), from node ' ~ rolling_leader ~ ' to node ' ~ rolling_now }}
         fail_msg: >-
-          leadership moved {{ rolling_moves }} times, from node {{ rolling_leader }} to node {{ rolling_now }}; once would do, as
-          the leader is restarted last
+          The leader changed {{ rolling_moves }} times, from node {{ rolling_leader }} to node {{ rolling_now }}. Expected
+          one change, because the leader is restarted last.
       vars:
         rolling_nodes: "{{ (cluster_compared.stdout | from_json).nodes.values() }}"
         rolling_now: "{{ rolling_nodes | selectattr('role', 'equalto', 'leader') | map(attribute='node') | join(', ') }}"

@@ -1,7 +1,7 @@
 ---
-# Let the cluster have the members that the inventory names, while clients go on working. New machines are installed, get
-# the data from the others, and then a vote. Machines that are not in the group paxosnodes any more leave: their node is
-# stopped, and its data stays there. With cluster_load it fails if a single command failed. A second run changes nothing.
+# Change the membership to match the inventory, without downtime. New nodes copy the state as learners and then become
+# voters. Nodes that are no longer in the paxosnodes group are removed and stopped, but keep their data. With cluster_load,
+# the playbook fails if any client request fails. This playbook is idempotent.
 #
 #   ansible-playbook scale.yml
 
@@ -10,39 +10,39 @@
   vars:
     preflight_required_hosts: [paxosnodes]
 
-- name: Begin a load
+- name: Start the test load
   hosts: clients
   gather_facts: false
   become: true
   tasks:
-    - name: Begin a load
+    - name: Start the test load
       ansible.builtin.include_role:
         name: cluster
         tasks_from: load
 
-- name: Install, configure, and change the members
+- name: Deploy and update the membership
   ansible.builtin.import_playbook: deploy.yml
   vars:
     scale_members: true
 
-- name: Stop nodes that have left
+- name: Stop removed nodes
   hosts: all:!paxosnodes
   gather_facts: false
   become: true
   tasks:
-    - name: Stop the node, if there is one
+    - name: Stop and disable the node
       ansible.builtin.systemd_service:
         name: paxosnode.service
         enabled: false
         state: stopped
       when: cluster_machine.facts.unit.exists and cluster_machine.facts | cluster_of == cluster_name | default('lab') | string
 
-- name: End the load and judge
+- name: Stop the test load and verify the cluster
   hosts: clients
   gather_facts: false
   become: true
   tasks:
-    - name: End the load and judge
+    - name: Stop the test load and verify the cluster
       ansible.builtin.include_role:
         name: cluster
-        tasks_from: judge
+        tasks_from: stop_load

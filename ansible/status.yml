@@ -1,5 +1,5 @@
 ---
-# Who leads, who is ready, how far everybody is, and which alerts fire. Changes nothing.
+# Show the leader, each node's readiness and progress, and the firing alerts. This playbook makes no changes.
 
 - name: Check the inventory
   ansible.builtin.import_playbook: check_inventory.yml
@@ -7,24 +7,24 @@
     preflight_required_hosts: [clients]
     preflight_strict: false
 
-- name: Look at the cluster
+- name: Gather service status
   hosts: all
   gather_facts: false
   become: true
   tasks:
-    - name: Read the state of the service
+    - name: Read the service state
       paxos_facts:
         data_dir: /var/lib/paxosnode/data
         config: /etc/paxosnode/cluster.yml
       register: status_machine
       ignore_unreachable: true
 
-- name: Ask the nodes
+- name: Report cluster status
   hosts: clients
   gather_facts: false
   become: true
   tasks:
-    - name: Ask all nodes
+    - name: Query the status of all nodes
       ansible.builtin.command:
         argv: [/usr/local/bin/paxosctl, --config, /etc/paxos-twisted/cluster.yml, status]
       register: status_nodes
@@ -39,7 +39,7 @@
       environment:
         COLUMNS: "120"
 
-    - name: Ask Prometheus which alerts fire
+    - name: Query Prometheus for firing alerts
       ansible.builtin.uri:
         url: http://127.0.0.1:{{ prometheus_port | default(9090) }}/api/v1/alerts
         return_content: true
@@ -50,7 +50,7 @@
       run_once: true
       delegate_to: "{{ groups['monitoring'] | first }}"
 
-    - name: Show it
+    - name: Print the status
       ansible.builtin.debug:
         msg: |-
           {{ status_nodes.stdout }}
@@ -64,5 +64,5 @@
           {% endif %}
           {% endfor %}
           alerts: {{ (status_alerts.json.data.alerts | selectattr('state', 'equalto', 'firing') | map(attribute='labels.alertname') | unique
-                      | join(', ') | default('none', true)) if status_alerts.json is defined else 'Prometheus does not answer' }}
+                      | join(', ') | default('none', true)) if status_alerts.json is defined else 'Prometheus is not responding' }}
       run_once: true

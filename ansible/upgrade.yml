@@ -1,10 +1,10 @@
 ---
-# Bring another version to a running cluster, one node at a time, the leader last, while clients go on working. Fails if
-# leadership moved more than once, or a single command of cluster_load failed. A second run restarts nothing.
+# Upgrade the nodes one at a time, leader last, without downtime. The playbook fails if the leader changes more than once or,
+# with cluster_load, if any client request fails. Nodes that are up to date are not restarted.
 #
 #   ansible-playbook upgrade.yml
-#   ansible-playbook upgrade.yml -e cluster_source=/somewhere/else   another version than this one; also the last one
-#   ansible-playbook upgrade.yml -e upgrade_for_good=yes             use what is new in it: then there is no way back
+#   ansible-playbook upgrade.yml -e cluster_source=/somewhere/else   deploy another source tree, such as the previous version
+#   ansible-playbook upgrade.yml -e upgrade_for_good=yes             switch to the new format version, which prevents a rollback
 
 - name: Check the inventory
   ansible.builtin.import_playbook: check_inventory.yml
@@ -27,23 +27,23 @@
         name: cluster
         tasks_from: cleanup
 
-- name: Use what is new
+- name: Finalize the upgrade
   hosts: "{{ 'clients[0]' if upgrade_for_good | default(false) | bool else '!all' }}"
   gather_facts: false
   become: true
   tasks:
-    - name: Begin a load
+    - name: Start the test load
       ansible.builtin.include_role:
         name: cluster
         tasks_from: load
 
-    - name: Go on in the new format
+    - name: Switch the cluster to the new format version
       ansible.builtin.command:
         argv: [/usr/local/bin/paxosctl, --config, /etc/paxos-twisted/cluster.yml, members, upgrade]
       register: upgrade_begun
       changed_when: "'nothing to do' not in upgrade_begun.stderr"
 
-    - name: End the load and judge
+    - name: Stop the test load and verify the cluster
       ansible.builtin.include_role:
         name: cluster
-        tasks_from: judge
+        tasks_from: stop_load

@@ -15,6 +15,7 @@ PAGES = [
     *(ROOT / "docs").rglob("*.md"),
     *(ROOT / "docker").glob("*.md"),
     *ROOT.glob("p*/README.md"),
+    *ROOT.glob("ansible/roles/*/README.md"),
 ]
 FOLDERS = ("paxos_twisted", "client", "tests", "ansible", "benchmarks", "grafana", "prometheus")
 

@@ -1,6 +1,7 @@
 #!/bin/sh
-# Gather what helps to find out what happened on this machine into /run/paxos-collect.tar.gz. Secrets stay here.
+# Collect this host's diagnostics into /run/paxos-collect.tar.gz. Never add key files or data directories.
 set -u
+umask 077 # the archive contains journal entries that other local users cannot read
 since=$1 programs=$2 prometheus_port=$3
 d=$(mktemp -d)
 journalctl --unit='paxosnode*' --unit='prometheus*' --since="$since" --output=short-iso-precise --no-pager >"$d/journal.txt" 2>&1

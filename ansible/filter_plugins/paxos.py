@@ -1,6 +1,6 @@
-"""What the playbooks check and compute: plain functions of values, so that they can be tested without machines.
+"""Jinja filters for the playbooks, written as plain functions so that they can be tested without hosts.
 
-Each check returns a list of sentences, one for each thing that is wrong, that say what to do about it.
+Each `*_problems` filter returns one message per problem, including how to fix it.
 """
 
 import base64
@@ -19,7 +19,7 @@ PLACEHOLDER = "CHANGE_ME"
 PYTHON_MIN = (3, 11)
 FREE_MB_MIN = 100
 PORT, HTTP_PORT = 7101, 7201
-"""As in roles/cluster/defaults, which Ansible does not show among the variables of other hosts."""
+"""Copies of the cluster role's defaults, which Ansible does not expose through hostvars."""
 SHARED = (
     *("cluster", "engine", "application", "profile", "alpha", "detector", "timeouts"),
     *("multipaxos", "epaxos", "primary_backup", "snapshot_every", "session_expiry", "state_mib", "security"),
@@ -27,40 +27,45 @@ SHARED = (
 )
 """Keys of cluster.yml that must be equal on all nodes at all times (docs/configuration.md)."""
 
-LASTING = ("cluster", "engine", "application", "primary_backup", "session_expiry", "state_mib")
-"""Keys that cannot change once nodes have data: a node refuses data that was written with others."""
+IMMUTABLE = ("cluster", "engine", "application", "primary_backup", "session_expiry", "state_mib")
+"""Keys that cannot change once nodes have data, because a node rejects data written with other values."""
 
-PLACES = ("address", "http")
-"""Where a node is, in cluster.yml."""
+ADDRESS_KEYS = ("address", "http")
+"""Keys of a node's addresses in cluster.yml."""
 
 PORTS_AND_IDS = ("paxosnode_id", "cluster_port", "cluster_http_port")
 
 LABEL = r"(?!-)[A-Za-z0-9_-]{1,63}(?<!-)"
 HOST_NAME = re.compile(rf"(?![0-9.]+$){LABEL}(\.{LABEL})*")
-"""As nodes and clients read it (paxos_twisted/address.py)."""
+"""The host name syntax that nodes and clients accept (paxos_twisted/address.py)."""
+
+
+def repository_path(path: str) -> str:
+    """Resolve a path relative to the repository that contains this plugin, wherever the calling playbook is."""
+    return str(Path(__file__).resolve().parents[2] / path)
 
 
 def cluster_hosts(hostvars: Any, names: list[str]) -> dict[str, dict[str, Any]]:
-    """Where each host is. `hostvars` is Ansible's; hosts may have ports of their own."""
-    found = {}
+    """Return the address, node ID and ports of each named host."""
+    by_host = {}
     for name in names:
-        variables = hostvars[name]  # Ansible puts them together anew each time
-        found[name] = {
+        variables = hostvars[name]  # Ansible recomputes these on every access
+        by_host[name] = {
             "address": variables.get("ansible_host", name),
             "id": variables.get("paxosnode_id", 0),
             "port": variables.get("cluster_port", PORT),
             "http_port": variables.get("cluster_http_port", HTTP_PORT),
         }
-    return found
+    return by_host
 
 
 def with_variables(hosts: Mapping[str, Mapping[str, Any]], hostvars: Any) -> dict[str, dict[str, Any]]:
-    """`cluster_hosts` with all variables of each host. That renders every template in them: ask for it once."""
-    found = {}
+    """Add each host's variables to the result of `cluster_hosts`. This is slow because it renders every template."""
+    by_host = {}
     for name, about in hosts.items():
         variables = hostvars[name]
-        found[name] = {**about, "variables": {key: variables.get(key) for key in variables if "_" in key}}
-    return found
+        by_host[name] = {**about, "variables": {key: variables.get(key) for key in variables if "_" in key}}
+    return by_host
 
 
 def unconfigured_inventory_problem(hosts: Mapping[str, Mapping[str, Any]], groups: Mapping[str, list[str]]) -> str:
@@ -75,32 +80,34 @@ def unconfigured_inventory_problem(hosts: Mapping[str, Mapping[str, Any]], group
 def inventory_problems(
     hosts: Mapping[str, Mapping[str, Any]], groups: Mapping[str, list[str]], roles: str
 ) -> list[str]:
-    """What is wrong with an inventory, told before any machine is touched.
+    """Validate the inventory's groups, node IDs, addresses and role variables.
 
-    `hosts`: as `with_variables` gives them. `roles`: the folder of the roles.
+    Args:
+        hosts: The result of `with_variables`.
+        groups: Host names by group.
+        roles: Path of the roles directory.
     """
     problems = []
     nodes = groups.get("paxosnodes", [])
     engines = {hosts[host]["variables"].get("cluster_engine") for host in nodes}
     if len(nodes) not in COUNTS and not (engines == {"primary-backup"} and 2 <= len(nodes) <= COUNTS[-1]):
         problems.append(
-            f"the group paxosnodes has {len(nodes)} hosts; write 1, 3, 5, 7 or 9 of them "
-            f"(2F+1 nodes survive F failures)"
+            f"the group paxosnodes has {len(nodes)} hosts; it must have 1, 3, 5, 7 or 9 (2F+1 nodes survive F failures)"
         )
     if len(groups.get("monitoring", [])) != 1:
-        problems.append(f"the group monitoring has {len(groups.get('monitoring', []))} hosts; write exactly one")
+        problems.append(f"the group monitoring has {len(groups.get('monitoring', []))} hosts; it must have exactly one")
     if not groups.get("clients"):
-        problems.append("the group clients is empty; name at least one host that runs bankclient")
+        problems.append("the group clients is empty; add at least one host that runs bankclient")
     problems += _id_problems(nodes, hosts)
     problems += _address_problems(hosts)
     problems += _wrong_variables(hosts, Path(roles))
     return problems
 
 
-def machine_problems(found: Mapping[str, Mapping[str, Any]], nodes: list[str]) -> list[str]:
-    """What is wrong with machines: `found` is the result of paxos_facts on each, or why it could not be had."""
+def machine_problems(results: Mapping[str, Mapping[str, Any]], nodes: list[str]) -> list[str]:
+    """Validate the hosts, given each host's paxos_facts result, which may be a failure."""
     problems = []
-    for host, result in found.items():
+    for host, result in results.items():
         if result.get("unreachable"):
             problems.append(f"{host} cannot be reached: {_reason(str(result.get('msg', '')))}")
             continue
@@ -112,7 +119,7 @@ def machine_problems(found: Mapping[str, Mapping[str, Any]], nodes: list[str]) -
 
 
 def cluster_nodes(names: list[str], hosts: Mapping[str, Mapping[str, Any]]) -> list[dict[str, Any]]:
-    """The section `nodes` of cluster.yml, by id, with the name in the inventory as `host`."""
+    """Return the `nodes` section of cluster.yml, sorted by ID, with each inventory name under `host`."""
     rows = [
         {
             "host": name,
@@ -126,17 +133,22 @@ def cluster_nodes(names: list[str], hosts: Mapping[str, Mapping[str, Any]]) -> l
 
 
 def copies(names: Iterable[str], source: str, folder: str, **keys: str) -> list[dict[str, str]]:
-    """Rows for roles/cluster/tasks/files.yml: these files of a folder of the controller, in a folder of the machine."""
+    """Return `cluster_files` entries that copy the named files from `source` on the controller to `folder`."""
     return [{"src": f"{source}/{name}", "path": f"{folder}/{name}", **keys} for name in names]
 
 
 def with_folders(files: list[Mapping[str, str]]) -> list[Mapping[str, str]]:
-    """Such rows, behind rows for the folders that they are in."""
+    """Prepend entries for the parent directories to a list of `cluster_files` entries."""
     return [*({"path": folder} for folder in sorted({str(Path(file["path"]).parent) for file in files})), *files]
 
 
 def with_contents(files: Iterable[Mapping[str, str]], sources: Iterable[str]) -> list[dict[str, str]]:
-    """Such rows as the module paxos_files takes them. `sources`: the texts of the rows that have a `src`, in order."""
+    """Convert `cluster_files` entries to arguments for the paxos_files module.
+
+    Args:
+        files: Entries as described in roles/cluster/tasks/files.yml.
+        sources: The contents of the entries that have a `src`, in order.
+    """
     texts, rows = iter(sources), []
     for file in files:
         row = dict(file)
@@ -149,16 +161,23 @@ def with_contents(files: Iterable[Mapping[str, str]], sources: Iterable[str]) ->
     return rows
 
 
-def change_problems(wanted: str, found: Mapping[str, str], stop_all: bool, anew: Iterable[int] = ()) -> list[str]:
-    """Whether cluster.yml may become what is wanted, while a cluster runs with what is found (by host; "" is none).
+def change_problems(
+    new_config: str, current_configs: Mapping[str, str], stop_all: bool, replaced_ids: Iterable[int] = ()
+) -> list[str]:
+    """Check that a new cluster.yml can be applied to an existing cluster.
 
-    Nodes whose shared settings differ refuse each other, so these cannot be changed one node after the other.
-    `anew`: nodes that are replaced, which may be at another address.
+    Nodes with different shared settings reject each other, so a rolling restart cannot change those settings.
+
+    Args:
+        new_config: The new cluster.yml.
+        current_configs: The current cluster.yml by host, or "" if a host has none.
+        stop_all: Whether all nodes will be stopped for the change.
+        replaced_ids: IDs of the nodes being replaced, whose addresses may change.
     """
-    new, replaced = yaml.safe_load(wanted), set(anew)
+    new, replaced = yaml.safe_load(new_config), set(replaced_ids)
     new["nodes"] = [node for node in new["nodes"] if node["id"] not in replaced]
     changes: dict[str, list[str]] = {}
-    for host, text in found.items():
+    for host, text in current_configs.items():
         old = _yaml(text)
         if old:
             for change in _differences(old, new):
@@ -166,31 +185,36 @@ def change_problems(wanted: str, found: Mapping[str, str], stop_all: bool, anew:
     if not changes:
         return []
     listed = "; ".join(changes)
-    for key in LASTING:
+    for key in IMMUTABLE:
         if any(change.startswith(f"{key}: ") for change in changes):
             return [
-                f"the nodes' data was written with other settings, which cannot change ({listed}); undo the change "
+                f"the nodes' data was written with different settings, which cannot change ({listed}); undo the change "
                 f"in the inventory, or remove the cluster with destroy.yml"
             ]
     if stop_all:
         return []
     return [
-        f"this changes what all nodes must agree on: {listed}. All must stop for it: say -e deploy_stop_all=yes, "
+        f"cluster-wide settings would change: {listed}. To stop all nodes and apply them, pass -e deploy_stop_all=yes, "
         f"or undo the change in the inventory"
     ]
 
 
-def changes_members(nodes: Mapping[str, Mapping[str, Any]], wanted: str) -> bool:
-    """Whether a cluster that has run before (`nodes`: what was found, by host) gets other members by `wanted`, its new
-    cluster.yml: other nodes, other addresses, or a new data directory."""
-    old, new = _files(nodes), yaml.safe_load(wanted)
-    differ = (_addresses(one, kind) != _addresses(new, kind) for one in old for kind in PLACES)
+def changes_members(nodes: Mapping[str, Mapping[str, Any]], new_config: str) -> bool:
+    """Return whether deploying the cluster.yml in `new_config` requires a membership change.
+
+    It does if an existing cluster gets different nodes, different addresses or a node with a new data directory.
+    `nodes` maps each host to its facts.
+    """
+    old, new = _files(nodes), yaml.safe_load(new_config)
+    differ = (_addresses(one, kind) != _addresses(new, kind) for one in old for kind in ADDRESS_KEYS)
     return bool(old) and (len(old) < len(nodes) or any(differ))
 
 
-def moves_half(nodes: Mapping[str, Mapping[str, Any]], wanted: str, anew: Collection[int] = ()) -> bool:
-    """Whether so many get another address that the rest are no majority. `anew`: nodes that are replaced, not moved."""
-    after = {node: address for node, address in _addresses(yaml.safe_load(wanted)).items() if node not in anew}
+def moves_half(nodes: Mapping[str, Mapping[str, Any]], new_config: str, replaced_ids: Collection[int] = ()) -> bool:
+    """Return whether half or more of the nodes change address, not counting the replaced nodes in `replaced_ids`."""
+    after = {
+        node: address for node, address in _addresses(yaml.safe_load(new_config)).items() if node not in replaced_ids
+    }
     return any(
         2 * sum(after.get(node, address) != address for node, address in before.items()) >= len(before) > 0
         for before in map(_addresses, _files(nodes))
@@ -198,57 +222,64 @@ def moves_half(nodes: Mapping[str, Mapping[str, Any]], wanted: str, anew: Collec
 
 
 def founding_problems(machines: Mapping[str, Mapping[str, Any] | None], nodes: list[str], cluster: str) -> list[str]:
-    """Whether nodes without data may begin an empty cluster: not in place of one that has run. `machines`: what was
-    found, by host."""
+    """Check that bootstrapping would not replace an existing cluster. `machines` maps each host to its facts."""
     ours = {host: facts for host, facts in machines.items() if facts and cluster_of(facts) == cluster}
     if any((machines[host] or {}).get("data", {}).get("has_log") for host in nodes):
         return []
-    way_out = "To begin an empty cluster, remove the old one with destroy.yml"
+    hint = "To create an empty cluster, remove the old one with destroy.yml"
     if full := [host for host, facts in ours.items() if facts["data"]["has_log"]]:
-        return [f"no node has data, but {_have(full)}. First add the new nodes, then remove the old ones. {way_out}"]
+        return [f"no node has data, but {_have(full)} data. Add the new nodes first, then remove the old. {hint}"]
     if ran := [host for host, facts in ours.items() if facts["unit"]["enabled"] == "enabled"]:
-        return [f"no node has data, but {_have(ran)} run before. Are the disks mounted? {way_out}"]
+        return [f"no node has data, but {_have(ran)} run before. Are the disks mounted? {hint}"]
     return []
 
 
 def start_problems(
     nodes: Mapping[str, Mapping[str, Any]], first_start: Iterable[str], ids: Mapping[str, int], replaced: str = ""
 ) -> list[str]:
-    """Whether all nodes may start: either none has ever run, or all have. A member that begins anew beside others needs
-    a word: its disk may only not be mounted. [rule 53] `replaced`: a host whose data is put aside."""
+    """Check that every node's data directory allows it to start.
+
+    A member without data may rejoin only on explicit request, because its disk may just be unmounted. [rule 53]
+
+    Args:
+        nodes: Facts by host.
+        first_start: Hosts that are allowed to start without data.
+        ids: Node IDs by host.
+        replaced: The host being replaced, or "".
+    """
     allowed = set(first_start)
     empty = [host for host, facts in nodes.items() if not facts["data"]["has_log"]]
     full = [host for host in nodes if host not in empty]
     members = {node for host in full for node in _addresses(_yaml(nodes[host]["config"]))}
-    strange = [host for host in empty if _strangers(nodes[host]["data"]["entries"])]
+    nonempty = [host for host in empty if _unexpected_entries(nodes[host]["data"]["entries"])]
     problems = [
-        f"{host}: its data directory holds {_listed(_strangers(nodes[host]['data']['entries']))} but no log of a node; "
-        f"empty it if that is not needed"
-        for host in strange
+        f"{host}: its data directory holds {_listed(_unexpected_entries(nodes[host]['data']['entries']))} "
+        "but no node log; remove those files if you do not need them"
+        for host in nonempty
     ]
     for host in allowed.intersection(full):
-        problems.append(f"{host}: has a log already; take it out of paxosnode_first_start")
+        problems.append(f"{host}: already has a log; remove it from paxosnode_first_start")
     missing = [host for host in empty if host not in {*allowed, replaced} and ids[host] in members]
     if full and len(missing) == 1:
         problems.append(
-            f"{_have(missing)} no data, but {_have(full)}. Is its disk mounted? If it is lost, type: "
+            f"{_have(missing)} no data, but {_have(full)} data. Is its disk mounted? If it is lost, run: "
             f"ansible-playbook replace.yml -e replace_node={missing[0]}"
         )
     elif full and missing:
         problems.append(
-            f"{_have(missing)} no data, but {_have(full)}. Are their disks mounted? If they are new or lost, type: "
+            f"{_have(missing)} no data, but {_have(full)} data. Are their disks mounted? If they are new or lost, run: "
             f"ansible-playbook scale.yml -e '{json.dumps({'paxosnode_first_start': missing})}'"
         )
     return problems
 
 
 def cluster_of(facts: Mapping[str, Any]) -> str:
-    """The name of the cluster that a machine is or was a node of; else empty."""
+    """Return the cluster name in the host's node configuration, or "" if it has none."""
     return str(_yaml(facts["config"]).get("cluster", ""))
 
 
 def unreachable_reason(text: str) -> str:
-    """What ssh meant, as a sentence."""
+    """Summarize an SSH error and suggest a fix."""
     return _reason(text)
 
 
@@ -259,11 +290,11 @@ def _id_problems(nodes: list[str], hosts: Mapping[str, Mapping[str, Any]]) -> li
         value = hosts[host]["variables"].get("paxosnode_id")
         text = str(value)
         if value is None:
-            problems.append(f"{host} has no paxosnode_id; give it a number from 1 to 999 that it keeps for ever")
+            problems.append(f"{host} has no paxosnode_id; assign it a permanent ID from 1 to 999")
         elif not text.isdecimal() or not 1 <= int(text) <= 999:
             problems.append(f"{host}: paxosnode_id is {value!r}; it must be a number from 1 to 999")
         elif int(text) in owners:
-            problems.append(f"{host}: paxosnode_id {text} is the id of {owners[int(text)]} too")
+            problems.append(f"{host}: paxosnode_id {text} is already used by {owners[int(text)]}")
         else:
             owners[int(text)] = host
     return problems
@@ -275,15 +306,17 @@ def _address_problems(hosts: Mapping[str, Mapping[str, Any]]) -> list[str]:
     for host, known in hosts.items():
         address = str(known["address"])
         if address in ("", PLACEHOLDER) or not (_is_ip(address) or HOST_NAME.fullmatch(address)):
-            problems.append(f"{host}: ansible_host is {address!r}; write the address or name of the machine")
+            problems.append(f"{host}: ansible_host is {address!r}; set it to the host's IP address or DNS name")
             continue
         if _is_ip(address) and ipaddress.ip_address(address).is_loopback and len(hosts) > 1:
             problems.append(
-                f"{host}: ansible_host is {address}, which every machine calls itself; write its own address"
+                f"{host}: ansible_host is {address}, a loopback address; use an address that other hosts can reach"
             )
-        twins = [other for other, one in hosts.items() if other != host and str(one["address"]) == address]
-        if twins and "paxosnode_id" not in known["variables"]:
-            problems.append(f"{host}: {address} is the address of {twins[0]}; write {twins[0]} in place of {host}")
+        duplicates = [other for other, one in hosts.items() if other != host and str(one["address"]) == address]
+        if duplicates and "paxosnode_id" not in known["variables"]:
+            problems.append(
+                f"{host}: {address} is the address of {duplicates[0]}; use {duplicates[0]} instead of {host}"
+            )
         for kind in ("port", "http_port") if "paxosnode_id" in known["variables"] else ():
             port = str(known[kind])
             if not port.isdecimal() or not 1 <= int(port) <= 65535:
@@ -297,15 +330,14 @@ def _address_problems(hosts: Mapping[str, Mapping[str, Any]]) -> list[str]:
 
 
 def _wrong_variables(hosts: Mapping[str, Mapping[str, Any]], roles: Path) -> list[str]:
-    """Misspelled settings would be ignored without a word, and wrong values be found late, by one machine after the
-    other."""
+    """Check variables against the argument specs. Ansible ignores misspelled names and reports bad values late."""
     known: dict[str, Mapping[str, Any]] = {}
     prefixes = []
     for specification in sorted(roles.glob("*/meta/argument_specs.yml")):
         prefixes.append(specification.parent.parent.name + "_")
         for entry in yaml.safe_load(specification.read_text())["argument_specs"].values():
             known.update(entry.get("options", {}))
-    found: dict[str, list[str]] = {}
+    hosts_by_problem: dict[str, list[str]] = {}
     for host, about in hosts.items():
         source = Path(about["variables"].get("cluster_source") or roles.parents[1])
         applications = sorted(file.parent.name for file in source.glob("paxos_twisted/apps/*/__init__.py"))
@@ -315,18 +347,21 @@ def _wrong_variables(hosts: Mapping[str, Mapping[str, Any]], roles: Path) -> lis
                 continue
             problem = _unknown(name, known) if name not in known else _wrong_value(name, value, known[name])
             if problem:
-                found.setdefault(problem, []).append(host)
-    return [f"{_listed(where[:3])}{' …' if len(where) > 3 else ''}: {problem}" for problem, where in found.items()]
+                hosts_by_problem.setdefault(problem, []).append(host)
+    return [
+        f"{_listed(where[:3])}{' …' if len(where) > 3 else ''}: {problem}"
+        for problem, where in hosts_by_problem.items()
+    ]
 
 
 def _wrong_value(name: str, value: Any, option: Mapping[str, Any]) -> str:
     choices = option.get("choices")
     if choices and value not in choices:
-        return f"{name} is {value!r}; it can be {' or '.join(map(str, choices))}"
-    if name in PORTS_AND_IDS:  # they are checked together with the others of their kind
+        return f"{name} is {value!r}; it must be {' or '.join(map(str, choices))}"
+    if name in PORTS_AND_IDS:  # validated by _id_problems and _address_problems
         return ""
     if option["type"] == "int" and not (isinstance(value, int) or str(value).isdecimal()):
-        return f"{name} is {value!r}; it must be a whole number"
+        return f"{name} is {value!r}; it must be an integer"
     if (
         option["type"] == "bool"
         and value is not None
@@ -334,14 +369,14 @@ def _wrong_value(name: str, value: Any, option: Mapping[str, Any]) -> str:
     ):
         return f"{name} is {value!r}; it must be true or false"
     if option["type"] == "dict" and not isinstance(value, Mapping):
-        return f"{name} is {value!r}; it must be a table of names and values"
+        return f"{name} is {value!r}; it must be a mapping"
     return ""
 
 
 def _unknown(name: str, known: Iterable[str]) -> str:
     near = difflib.get_close_matches(name, sorted(known), 1)
-    advice = f"; did you mean {near[0]}?" if near else "; the roles' meta/argument_specs.yml list all there are"
-    return f"there is no setting {name}{advice}"
+    advice = f"; did you mean {near[0]}?" if near else "; see the roles' meta/argument_specs.yml"
+    return f"unknown variable {name}{advice}"
 
 
 def _machine(facts: Mapping[str, Any], is_node: bool) -> list[str]:
@@ -349,51 +384,51 @@ def _machine(facts: Mapping[str, Any], is_node: bool) -> list[str]:
     name = facts["os"].get("pretty_name", "an unknown system")
     family = {facts["os"].get("id"), *facts["os"].get("id_like", "").split()}
     if not family & {"debian", "ubuntu"}:
-        problems.append(f"runs {name}; the playbooks know Debian and Ubuntu")
+        problems.append(f"runs {name}; only Debian and Ubuntu are supported")
     if not facts["has_systemd"]:
-        problems.append("is not run by systemd, which starts and watches our services")
+        problems.append("does not run systemd, which is required")
     if not facts["is_root"]:
-        problems.append("we do not become root there; check ansible_become and sudo")
+        problems.append("cannot become root; check ansible_become and sudo")
     if tuple(facts["python"][:2]) < PYTHON_MIN:
         version = ".".join(map(str, facts["python"]))
         problems.append(
             f"has Python {version} as {facts['python_executable']}, and 3.11 is needed; install a newer one and "
-            f"name it in ansible_python_interpreter"
+            f"set ansible_python_interpreter"
         )
     if is_node and facts["loopback"]:
         problems.append(
-            f"takes {facts['loopback']} for its loopback address, where no other machine reaches it; correct its "
-            f"/etc/hosts, or write its address as ansible_host"
+            f"resolves {facts['loopback']} to a loopback address, which other hosts cannot reach; correct its "
+            f"/etc/hosts, or set ansible_host to its IP address"
         )
     if is_node and facts["data"]["free_mb"] < FREE_MB_MIN:
         problems.append(
             f"has {facts['data']['free_mb']} MB left at {facts['data']['mount']}, "
-            f"and a node wants {FREE_MB_MIN} or more; "
-            f"make room there"
+            f"but a node needs {FREE_MB_MIN} or more; "
+            f"free some disk space"
         )
     for one in facts["listeners"]:
         if is_node and not one["is_ours"]:
             problems.append(
-                f"port {one['port']} is taken by {one['process']} (pid {one['pid']}); stop it, or choose other "
+                f"port {one['port']} is in use by {one['process']} (pid {one['pid']}); stop it, or choose other "
                 f"ports with cluster_port and cluster_http_port"
             )
     return problems
 
 
 def _differences(old: Mapping[str, Any], new: Mapping[str, Any]) -> list[str]:
-    found = []
+    differences = []
     for key in SHARED:
         if key == "nodes":
-            for kind in PLACES:
+            for kind in ADDRESS_KEYS:
                 before, after = _addresses(old, kind), _addresses(new, kind)
-                found += [
+                differences += [
                     f"{kind} of node {number}: {before[number]} becomes {after[number]}"
                     for number in after
                     if before.get(number, after[number]) != after[number]
                 ]
         elif old.get(key) != new.get(key):
-            found.append(f"{key}: {old.get(key)!r} becomes {new.get(key)!r}")
-    return found
+            differences.append(f"{key}: {old.get(key)!r} becomes {new.get(key)!r}")
+    return differences
 
 
 def _addresses(cluster: Mapping[str, Any], kind: str = "address") -> dict[int, str]:
@@ -401,11 +436,11 @@ def _addresses(cluster: Mapping[str, Any], kind: str = "address") -> dict[int, s
 
 
 def _files(nodes: Mapping[str, Mapping[str, Any]]) -> list[dict[str, Any]]:
-    """The cluster.yml of each node that has data."""
+    """Return the parsed cluster.yml of each node that has data."""
     return [_yaml(facts["config"]) for facts in nodes.values() if facts["data"]["has_log"]]
 
 
-def _strangers(entries: Iterable[str]) -> list[str]:
+def _unexpected_entries(entries: Iterable[str]) -> list[str]:
     return [entry for entry in entries if entry not in ("lost+found", "lock")]
 
 
@@ -418,20 +453,20 @@ def _yaml(text: str) -> dict[str, Any]:
 
 
 def _reason(text: str) -> str:
-    """ssh and sudo say many words; these are the ones that help."""
+    """Reduce verbose SSH or sudo output to a cause and a fix."""
     for pattern, sentence in (
-        ("Permission denied", "it refuses our key; check ansible_user and ansible_ssh_private_key_file"),
-        ("REMOTE HOST IDENTIFICATION HAS CHANGED", "it shows another host key than before; see ssh-keygen -R"),
+        ("Permission denied", "SSH authentication failed; check ansible_user and ansible_ssh_private_key_file"),
+        ("REMOTE HOST IDENTIFICATION HAS CHANGED", "its host key has changed; see ssh-keygen -R"),
         (
             "Host key verification failed",
             "its host key is not known; log in once with ssh, and compare the fingerprint",
         ),
-        ("Connection refused", "nothing answers ssh there; is the address right, and sshd running?"),
-        ("timed out", "it does not answer; is it on, and is its address right?"),
-        ("No route to host", "it does not answer; is it on, and is its address right?"),
-        ("Could not resolve hostname", "its name is unknown; write its address as ansible_host"),
-        ("password is required", "sudo wants a password there; say --ask-become-pass"),
-        ("Missing sudo password", "sudo wants a password there; say --ask-become-pass"),
+        ("Connection refused", "the SSH connection was refused; check the address and that sshd is running"),
+        ("timed out", "no response; check the address and that the host is up"),
+        ("No route to host", "no response; check the address and that the host is up"),
+        ("Could not resolve hostname", "its name does not resolve; set ansible_host to its IP address"),
+        ("password is required", "sudo requires a password; pass --ask-become-pass"),
+        ("Missing sudo password", "sudo requires a password; pass --ask-become-pass"),
         ("not found", "a program is missing: " + " ".join(text.split())[:200]),
     ):
         if pattern in text:
@@ -461,11 +496,12 @@ def _listed(values: Iterable[Any]) -> str:
 
 
 class FilterModule:
-    """What Ansible looks for."""
+    """Ansible's entry point for filter plugins."""
 
     def filters(self) -> dict[str, Any]:
-        """Filters by their names in playbooks."""
+        """Return the filters by name."""
         return {
+            "repository_path": repository_path,
             "cluster_hosts": cluster_hosts,
             "with_variables": with_variables,
             "unconfigured_inventory_problem": unconfigured_inventory_problem,

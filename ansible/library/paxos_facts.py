@@ -1,6 +1,6 @@
-"""Ansible module: what the playbooks must know of a machine before they touch it. Reads, changes nothing.
+"""Ansible module that gathers the facts for the preflight checks in one round trip.
 
-One round trip per machine. Written for old Pythons too, so that they can be told to be too old.
+It must also run on unsupported Python versions, so that the playbooks can report them.
 """
 
 import hashlib
@@ -16,10 +16,10 @@ from ansible.module_utils.basic import AnsibleModule
 DOCUMENTATION = r"""
 ---
 module: paxos_facts
-short_description: What the playbooks must know of a machine before they touch it
+short_description: Gather host facts for the preflight checks
 description:
-  - Collects the operating system, its Python, who listens on our ports, and how far a node is installed and running.
-  - Changes nothing, in check mode or out of it.
+  - Collects the operating system, the Python version, listening ports, and the node's installation and state.
+  - Never modifies the host.
 author: Paxos-Twisted
 options:
   unit:
@@ -31,11 +31,11 @@ options:
     type: str
     default: ""
   config:
-    description: Its configuration file.
+    description: Configuration file of the node.
     type: str
     default: ""
   authority:
-    description: The certificate of the authority that it trusts. A digest of it is told.
+    description: CA certificate of the node. The module returns its digest.
     type: str
     default: ""
   ports:
@@ -44,15 +44,15 @@ options:
     elements: int
     default: []
   address:
-    description: Where others reach the machine. It is told whether the machine takes that for its loopback.
+    description: Address that other hosts connect to. The module reports whether it resolves to loopback on this host.
     type: str
     default: ""
   install_dir:
-    description: The folder of the releases.
+    description: Directory that contains the releases.
     type: str
     default: ""
   packages:
-    description: Debian packages. Those of them that are installed are told.
+    description: Debian package patterns. The module returns the installed packages that match.
     type: list
     elements: str
     default: []
@@ -60,13 +60,13 @@ options:
 
 RETURN = r"""
 facts:
-  description: What was found.
+  description: The gathered facts.
   returned: always
   type: dict
 """
 
 EXAMPLES = r"""
-- name: Look at the machine
+- name: Gather host facts
   paxos_facts:
     ports: [7101, 7201]
   register: machine
@@ -114,7 +114,7 @@ def main():
 
 
 def read(path):
-    """The text of a file; empty when there is none."""
+    """Return a file's text, or "" if it cannot be read."""
     try:
         with open(path, "rb") as file:
             return file.read(1 << 20).decode("utf-8", "replace")
@@ -128,7 +128,7 @@ def digest(path):
 
 
 def output(*words):
-    """What a program prints; empty when there is no such program."""
+    """Return a command's standard output, or "" if it cannot be run."""
     try:
         done = subprocess.run(words, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, check=False)
     except OSError:
@@ -137,9 +137,9 @@ def output(*words):
 
 
 def programs(folder):
-    """The releases in a folder, the oldest first; which of them are complete; and which one the commands use."""
+    """Return the installed releases (oldest first), the completely installed ones, and the active one."""
     names = os.listdir(folder) if os.path.isdir(folder) else []
-    paths = [os.path.join(folder, name) for name in names if re.fullmatch("[0-9a-f]{12}", name)]  # others are not ours
+    paths = [os.path.join(folder, name) for name in names if re.fullmatch("[0-9a-f]{12}", name)]  # release IDs only
     paths = sorted((path for path in paths if os.path.isdir(path) and not os.path.islink(path)), key=os.path.getmtime)
     current = os.path.join(folder, "current")
     return {
@@ -164,7 +164,7 @@ def os_release():
 
 
 def unit_state(unit):
-    """How systemd sees the node, and which deployment its process was started from."""
+    """Return the unit's systemd state, and the deployment hash and release of its process."""
     wanted = ("LoadState", "ActiveState", "SubState", "MainPID", "UnitFileState", "Result", "StatusText")
     text = output("systemctl", "show", unit, "--property", ",".join(wanted))
     state = dict(line.partition("=")[::2] for line in text.splitlines())
@@ -187,7 +187,7 @@ def unit_state(unit):
 
 
 def data_directory(path):
-    """Whether there is a log in it, and how much space is left where it is or will be."""
+    """Return the data directory's entries and the free space on its file system. It need not exist yet."""
     entries = sorted(os.listdir(path)) if path and os.path.isdir(path) else []
     place = path or "/"
     while place != "/" and not os.path.isdir(place):
@@ -204,13 +204,13 @@ def data_directory(path):
 
 
 def loopback(name):
-    """The name, if it means a loopback address here, as Debian's /etc/hosts has it; else empty."""
+    """Return `name` if it resolves to a loopback address, as with Debian's default /etc/hosts, otherwise ""."""
     is_name = re.search("[a-z]", name, re.I) and name != "localhost" and ":" not in name
     return name if is_name and output("getent", "ahostsv4", name).startswith("127.") else ""
 
 
 def linked(folder):
-    """What the links of a folder lead to, if they have the same name."""
+    """Return the targets of the symlinks in `folder` that have the same base name as their target."""
     found = []
     for name in os.listdir(folder) if os.path.isdir(folder) else ():
         path = os.path.join(folder, name)
@@ -220,7 +220,7 @@ def linked(folder):
 
 
 def listeners(ports):
-    """Who listens on these TCP ports."""
+    """Return the processes that listen on the given TCP ports."""
     inodes = {}
     for table in ("/proc/net/tcp", "/proc/net/tcp6"):
         for line in read(table).splitlines()[1:]:
@@ -238,7 +238,7 @@ def listeners(ports):
                 port = inodes.get(os.readlink(f"{folder}/{name}"))
                 if port is not None:
                     found.setdefault(port, int(pid))
-        except OSError:  # it ended meanwhile, or we may not look
+        except OSError:  # the process exited, or access was denied
             continue
     return [
         {

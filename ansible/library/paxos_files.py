@@ -1,4 +1,4 @@
-"""Ansible module: give a machine many files in one round trip. The module copy needs two and an upload for each."""
+"""Ansible module that writes many files in one round trip. The copy module needs two and an upload for each file."""
 
 import base64
 import grp
@@ -16,17 +16,17 @@ DOCUMENTATION = r"""
 module: paxos_files
 short_description: Write or remove many files at once
 description:
-  - Writes the files that are wrong, in their order. Each appears whole, and with its owner and mode, or not at all.
-  - Stops at the first one that fails. A later one may need it.
+  - Writes the files that differ, in order. Each file's content, owner and mode are replaced atomically.
+  - Stops at the first failure, because later files may depend on earlier ones.
 author: Paxos-Twisted
 options:
   files:
-    description: Files and folders. Playbooks use roles/cluster/tasks/files.yml, which says what the keys mean.
+    description: Files and directories to create. roles/cluster/tasks/files.yml documents the keys.
     type: list
     elements: dict
     default: []
   absent:
-    description: Files to remove, and folders with all that is in them. Of a link only the link goes.
+    description: Paths to remove. Directories are removed recursively, and symlinks are not followed.
     type: list
     elements: path
     default: []
@@ -34,11 +34,11 @@ options:
 
 RETURN = r"""
 paths:
-  description: What was changed.
+  description: The paths that changed.
   returned: always
   type: list
 handlers:
-  description: The handlers that the changed files name.
+  description: The handlers to notify for the changed files.
   returned: always
   type: list
 """
@@ -57,6 +57,7 @@ FILE = {
     "mode": {"type": "str", "required": True},
     "validate": {"type": "str"},
     "notify": {"type": "str"},
+    "diff": {"type": "bool"},
 }
 
 
@@ -73,7 +74,7 @@ def main():
         for file in module.params["files"]:
             path = file["path"]
             content = None if file["base64"] is None else base64.b64decode(file["base64"])
-            before = found(path, content is None)
+            before = read_state(path, content is None)
             after = (file["owner"], file["group"], int(file["mode"], 8), content)
             if before == after:
                 continue
@@ -83,7 +84,7 @@ def main():
             if file["notify"] and file["notify"] not in handlers:
                 handlers.append(file["notify"])
             if module._diff:
-                shown = {"before": describe(path, before), "after": describe(path, after)}
+                shown = {"before": describe(file, before), "after": describe(file, after)}
                 diff.append(dict(shown, before_header=path, after_header=path))
         for path in filter(os.path.lexists, module.params["absent"]):
             if not module.check_mode:
@@ -95,10 +96,10 @@ def main():
     module.exit_json(changed=bool(paths), paths=paths, handlers=handlers, diff=diff)
 
 
-def found(path, is_folder):
-    """Owner, group, mode and content. None if there is no such file, or if its owner has no name.
+def read_state(path, is_folder):
+    """Return (owner, group, mode, content), or None if the path is missing, of the wrong type or has an unnamed owner.
 
-    A link to a folder counts as that folder: it may lead to another disk. A link to a file is replaced.
+    A symlink to a directory is followed, because it may point to another disk. A symlink to a file is replaced.
     """
     try:
         about = os.stat(path) if is_folder else os.lstat(path)
@@ -113,33 +114,37 @@ def found(path, is_folder):
         return None
 
 
-def describe(path, state):
-    """For --diff."""
+def describe(file, state):
+    """Format a file's state for --diff, hiding contents that may be secret."""
     if state is None:
         return ""
     owner, group, mode, content = state
-    text = "" if content is None or "/certs/" in path else content.decode("utf-8", "replace")
+    show = file["diff"]
+    if show is None:
+        # Check both modes: a file whose permissions are being corrected is secret on both sides of the diff.
+        show = mode & int(file["mode"], 8) & stat.S_IROTH and "/certs/" not in file["path"]
+    text = content.decode("utf-8", "replace") if content is not None and show else ""
     return f"{owner}:{group} {mode:04o}\n{text}"
 
 
 def make_folder(path, folder):
-    """Folders above it that are missing get the same owner and mode."""
+    """Create a directory. Missing parents get the same owner and mode."""
     above = os.path.dirname(os.path.abspath(path))
     if not os.path.isdir(above):
         make_folder(above, folder)
     if not os.path.isdir(path):
         os.mkdir(path, 0o700)
-    give(path, folder)
+    set_permissions(path, folder)
 
 
 def write(module, file, content):
-    """The module ends here if the command `validate` refuses the content."""
+    """Replace a file atomically. Fail the module if the `validate` command rejects the content."""
     path = file["path"]
     with tempfile.TemporaryDirectory(prefix=".ansible-", dir=os.path.dirname(path)) as aside:
         new = os.path.join(aside, os.path.basename(path))
         with open(new, "wb") as stream:
             stream.write(content)
-            give(new, file)
+            set_permissions(new, file)
             stream.flush()
             os.fsync(stream.fileno())
         if file["validate"]:
@@ -149,7 +154,7 @@ def write(module, file, content):
         os.replace(new, path)
 
 
-def give(path, file):
+def set_permissions(path, file):
     shutil.chown(path, file["owner"], file["group"])
     os.chmod(path, int(file["mode"], 8))
 

@@ -119,3 +119,13 @@ def test_sources_are_copied_as_they_are_and_no_key_is_shown(tmp_path: Path, monk
     assert [(tmp_path / "to" / name).read_bytes().decode() for name in sources] == list(texts.values())
     assert "+{{ $labels.node }} größe" in output
     assert "do not tell" not in output and "ZG8gbm90IHRlbGw" not in output
+
+
+@pytest.mark.parametrize(("old_mode", "new_mode"), [(0o600, "0600"), (0o644, "0640")])
+def test_diff_hides_files_that_are_not_world_readable(tmp_path: Path, old_mode: int, new_mode: str) -> None:
+    path = tmp_path / "service.env"
+    path.write_text("PASSWORD=old-hunter2")
+    path.chmod(old_mode)
+    output = play(tmp_path, [{"path": str(path), "content": "PASSWORD=new-hunter2", "mode": new_mode}], code=0)
+    assert path.read_text() == "PASSWORD=new-hunter2"
+    assert "hunter2" not in output

@@ -76,39 +76,41 @@ def test_a_good_inventory_has_no_problems() -> None:
 @pytest.mark.parametrize(
     ("change", "sentence"),
     [
-        pytest.param({"node3": host("10.0.0.3", 2)}, "node3: paxosnode_id 2 is the id of node2 too", id="an id twice"),
+        pytest.param(
+            {"node3": host("10.0.0.3", 2)}, "node3: paxosnode_id 2 is already used by node2", id="an id twice"
+        ),
         pytest.param({"node3": host("10.0.0.3")}, "node3 has no paxosnode_id", id="no id"),
         pytest.param({"node3": host("10.0.0.3", 1000)}, "must be a number from 1 to 999", id="an id that is too large"),
         pytest.param(
             {"node3": host("10.0.0.2", 3)}, "node3: 10.0.0.2:7101 is used by node2 too", id="an address twice"
         ),
-        pytest.param({"monitor": host("10.0.0.1")}, "write node1 in place of monitor", id="two names for a machine"),
+        pytest.param({"monitor": host("10.0.0.1")}, "use node1 instead of monitor", id="two names for a machine"),
         pytest.param({"node2": host("CHANGE_ME", 2)}, "node2: ansible_host is 'CHANGE_ME'", id="an unedited inventory"),
-        pytest.param({"node2": host("127.0.0.1", 2)}, "which every machine calls itself", id="a loopback address"),
+        pytest.param({"node2": host("127.0.0.1", 2)}, "a loopback address", id="a loopback address"),
         pytest.param(
             {"node2": host("10.0.0.2", 2, cluster_port=70000)}, "its port is 70000", id="a port that cannot exist"
         ),
         pytest.param(
             {"monitor": host("10.0.0.9", cluster_nmae="x")},
-            "there is no setting cluster_nmae; did you mean cluster_name?",
+            "unknown variable cluster_nmae; did you mean cluster_name?",
             id="a misspelled setting",
         ),
         pytest.param(
             {"monitor": host("10.0.0.9", cluster_engine="raft")},
-            "monitor: cluster_engine is 'raft'; it can be epaxos or multipaxos or primary-backup",
+            "monitor: cluster_engine is 'raft'; it must be epaxos or multipaxos or primary-backup",
             id="an engine that we have not",
         ),
         pytest.param(
-            {"monitor": host("10.0.0.9", cluster_application="shop")}, "'shop'; it can be ", id="no application"
+            {"monitor": host("10.0.0.9", cluster_application="shop")}, "'shop'; it must be ", id="no application"
         ),
         pytest.param(
             {"monitor": host("10.0.0.9", cluster_snapshot_every="often")},
-            "cluster_snapshot_every is 'often'; it must be a whole number",
+            "cluster_snapshot_every is 'often'; it must be an integer",
             id="a word for a number",
         ),
         pytest.param(
             {"monitor": host("10.0.0.9", cluster_detector="fast")},
-            "cluster_detector is 'fast'; it must be a table",
+            "cluster_detector is 'fast'; it must be a mapping",
             id="a word for a table",
         ),
         pytest.param(
@@ -162,14 +164,16 @@ def facts(**changes: Any) -> dict[str, Any]:
 @pytest.mark.parametrize(
     ("result", "sentence"),
     [
-        pytest.param({"unreachable": True, "msg": "ssh: Permission denied (publickey)."}, "refuses our key", id="key"),
-        pytest.param({"unreachable": True, "msg": "ssh: Connection timed out"}, "it does not answer", id="off"),
+        pytest.param(
+            {"unreachable": True, "msg": "ssh: Permission denied (publickey)."}, "SSH authentication failed", id="key"
+        ),
+        pytest.param({"unreachable": True, "msg": "ssh: Connection timed out"}, "no response", id="off"),
         pytest.param({"msg": "sudo: a password is required"}, "--ask-become-pass", id="sudo wants a password"),
         pytest.param(facts(python=[3, 10, 12]), "has Python 3.10.12", id="an old Python"),
         pytest.param(facts(os={"id": "fedora", "pretty_name": "Fedora 43"}), "runs Fedora 43", id="another system"),
-        pytest.param(facts(is_root=False), "do not become root", id="no root"),
-        pytest.param(facts(has_systemd=False), "is not run by systemd", id="no systemd"),
-        pytest.param(facts(loopback="db1"), "takes db1 for its loopback address", id="a name in /etc/hosts"),
+        pytest.param(facts(is_root=False), "cannot become root", id="no root"),
+        pytest.param(facts(has_systemd=False), "does not run systemd", id="no systemd"),
+        pytest.param(facts(loopback="db1"), "resolves db1 to a loopback address", id="a name in /etc/hosts"),
         pytest.param(
             facts(data={"free_mb": 3, "mount": "/var", "has_log": False, "entries": []}),
             "has 3 MB left",
@@ -177,7 +181,7 @@ def facts(**changes: Any) -> dict[str, Any]:
         ),
         pytest.param(
             facts(listeners=[{"port": 7101, "pid": 7, "process": "nginx", "is_ours": False}]),
-            "port 7101 is taken by nginx (pid 7)",
+            "port 7101 is in use by nginx (pid 7)",
             id="a port is taken",
         ),
     ],
@@ -230,7 +234,7 @@ def test_a_changed_port_needs_all_nodes_to_stop_and_a_change_of_members(kind: st
         pytest.param("new", "lab", False, "disabled", "", id="a first deployment that was interrupted"),
         pytest.param("new", "lab", True, "enabled", "", id="a cluster that has run"),
         pytest.param("new", "lab", False, "enabled", "new has run before. Are the disks mounted?", id="no disks"),
-        pytest.param("old", "lab", True, "enabled", "old has. First add the new nodes", id="only new machines"),
+        pytest.param("old", "lab", True, "enabled", "old has data. Add the new nodes", id="only new machines"),
         pytest.param("old", "other", True, "enabled", "", id="a client that is a node of another cluster"),
     ],
 )
@@ -275,7 +279,7 @@ def test_a_node_that_begins_anew_becomes_a_member_where_others_have_data() -> No
 def test_data_of_another_cluster_is_refused_even_when_all_stop(old: str, new: str) -> None:
     (problem,) = paxos.change_problems(CLUSTER.replace(old, new), {"node1": CLUSTER}, True)
     key = old.partition(":")[0]
-    assert f"the nodes' data was written with other settings, which cannot change ({key}: " in problem
+    assert f"the nodes' data was written with different settings, which cannot change ({key}: " in problem
     assert "destroy.yml" in problem
 
 
@@ -301,7 +305,7 @@ def test_a_new_cluster_may_start_and_so_may_an_old_one() -> None:
 
 def test_a_node_without_data_begins_anew_only_when_it_is_said() -> None:
     (problem,) = paxos.start_problems(with_data("node1", "node3"), [], IDS)
-    assert problem.startswith("node2 has no data, but node1 and node3 have.")
+    assert problem.startswith("node2 has no data, but node1 and node3 have data.")
     assert problem.endswith("ansible-playbook replace.yml -e replace_node=node2")
 
 
@@ -318,7 +322,7 @@ def test_a_new_member_has_no_data_and_nobody_wonders() -> None:
 def test_a_person_may_say_that_it_begins_anew() -> None:
     assert paxos.start_problems(with_data("node1", "node3"), ["node2"], IDS) == []
     (problem,) = paxos.start_problems(with_data("node1", "node2", "node3"), ["node2"], IDS)
-    assert "has a log already" in problem
+    assert "already has a log" in problem
 
 
 def test_strange_files_in_the_data_directory_are_told() -> None:

@@ -154,15 +154,15 @@ def test_every_playbook_is_understood_with_every_inventory() -> None:
 def test_settings_that_do_not_exist_or_cannot_be_are_refused() -> None:
     wrong = ("-i", "inventories/virtual", "-e", "cluster_engine=raft", "-e", "cluster_nmae=x")
     output = run(program("ansible-playbook"), "deploy.yml", *wrong, code=2)
-    assert "cluster_engine is 'raft'; it can be" in output
-    assert "there is no setting cluster_nmae; did you mean cluster_name?" in output
+    assert "cluster_engine is 'raft'; it must be" in output
+    assert "unknown variable cluster_nmae; did you mean cluster_name?" in output
 
 
 @pytest.mark.lab
 def test_nothing_is_destroyed_without_being_asked_for() -> None:
     output = run(program("ansible-playbook"), "-i", "inventories/virtual", "destroy.yml", code=2)
-    assert "This removes the cluster with all its data from" in output
-    assert "Nothing was touched. If you mean it, say -e confirm=yes." in " ".join(output.split())
+    assert "This removes the cluster and all its data from" in output
+    assert "No changes were made. To proceed, pass -e confirm=yes." in " ".join(output.split())
 
 
 @pytest.mark.lab
@@ -186,13 +186,13 @@ def test_deploy_names_all_its_tags() -> None:
 def test_a_release_that_the_nodes_refuse_does_not_replace_the_commands(tag: str) -> None:
     """After `members upgrade` those of the older version can make no backup."""
     tasks = run(program("ansible-playbook"), "deploy.yml", "--list-tasks", "--tags", tag, code=0)
-    assert "Use the commands of the release\t" in tasks.partition("Check that this version knows it")[2]
+    assert "Activate the release's command-line tools\t" in tasks.partition("Check that the release supports")[2]
     assert "current" not in (ANSIBLE / "roles/cluster/tasks/release.yml").read_text()
 
 
 @pytest.mark.lab
 @pytest.mark.parametrize(
-    ("name", "check"), [("deploy.yml", "Write the files"), ("replace.yml", "Check that the others can go on")]
+    ("name", "check"), [("deploy.yml", "cluster : Write "), ("replace.yml", "remaining nodes form a quorum")]
 )
 def test_no_node_is_stopped_before_the_last_check(name: str, check: str) -> None:
     tasks = run(program("ansible-playbook"), name, "--list-tasks", code=0)

@@ -182,10 +182,10 @@ def test_everything_that_is_wrong_with_bare_machines_is_told_at_once(run: Run, t
     (tmp_path / "hosts.yml").write_text("all: {hosts: {monitor: {ansible_python_interpreter: /opt/old/python}}}\n")
     output = run(*playbook("deploy", "-i", str(tmp_path / "hosts.yml"), "-e", "ansible_timeout=10"), code=2)
     text = " ".join(output.split())
-    assert "These machines cannot be used as they are. Nothing was touched." in text
-    assert "node1: port 7101 is taken by python3 (pid" in text
-    assert re.search(r"node2: has \d+ MB left at /var/lib/paxosnode, and a node wants 100 or more", text)
-    assert "node3 cannot be reached: it does not answer; is it on, and is its address right?" in text
+    assert "Host preflight checks failed. No changes were made." in text
+    assert "node1: port 7101 is in use by python3 (pid" in text
+    assert re.search(r"node2: has \d+ MB left at /var/lib/paxosnode, but a node needs 100 or more", text)
+    assert "node3 cannot be reached: no response; check the address and that the host is up" in text
     assert "monitor: has Python 3.10.12 as /usr/bin/python3, and 3.11 is needed" in text
     assert all(row["changed"] == 0 for row in recap(output).values())
     run("./paxoslab", "ssh", "node1", "sudo systemctl stop squatter.service")
@@ -198,7 +198,7 @@ def test_a_wrong_key_is_told(run: Run, tmp_path: Path) -> None:
     (tmp_path / "ssh").mkdir()
     wrong = ("-e", f"ansible_ssh_private_key_file={tmp_path / 'key'}")
     output = run(*playbook("deploy", *wrong), code=2, ANSIBLE_SSH_CONTROL_PATH_DIR=str(tmp_path / "ssh"))
-    assert output.count("cannot be reached: it refuses our key; check ansible_user") >= 4
+    assert output.count("cannot be reached: SSH authentication failed; check ansible_user") >= 4
 
 
 def test_deploy_serves_and_a_second_run_changes_nothing(run: Run) -> None:
@@ -330,14 +330,16 @@ def test_a_data_disk_that_is_mounted_late_keeps_no_node_down(run: Run) -> None:
             "address of node 1: 10.79.79.1:7101 becomes 10.79.79.1:7111",
             id="a port that all nodes would have to change at once",
         ),
-        pytest.param(["cluster_name=other"], "the nodes' data was written with other settings", id="another cluster"),
+        pytest.param(
+            ["cluster_name=other"], "the nodes' data was written with different settings", id="another cluster"
+        ),
     ],
 )
 def test_a_live_cluster_is_left_as_it_is(run: Run, settings: list[str], sentence: str) -> None:
     before = processes(run)
     output = run(*playbook("deploy", *(word for setting in settings for word in ("-e", setting))), code=2)
     assert sentence in " ".join(output.split())
-    assert re.search(r"It was left as it is|Nothing was touched", output)
+    assert "No changes were made" in output
     assert processes(run) == before
 
 
@@ -346,7 +348,7 @@ def test_a_node_whose_data_is_gone_or_not_its_own_is_not_started(run: Run) -> No
     data = "/var/lib/paxosnode"
     run("./paxoslab", "ssh", "node2", f"sudo systemctl stop paxosnode && sudo mv {data}/data {data}/away")
     output = run(*playbook("deploy"), code=2)
-    assert "node2 has no data, but node1 and node3 have." in output
+    assert "node2 has no data, but node1 and node3 have data." in output
     assert "Is its disk mounted?" in output
     # The data of another node is found by the program itself.
     run("./paxoslab", "ssh", "node1", f"sudo tar -C {data} -cf - data > /tmp/data.tar && sudo chmod 644 /tmp/data.tar")
@@ -393,7 +395,9 @@ def customer(run: Run) -> Iterator[None]:
 def test_a_lost_disk_is_replaced(run: Run) -> None:
     before = processes(run)
     run("./paxoslab", "ssh", "node2", "sudo systemctl stop paxosnode && sudo rm -r /var/lib/paxosnode/data")
-    assert "It was left as it is" in run(*playbook("replace", "-e", "replace_node=node1"), code=2)  # a slip of the hand
+    assert "The requested cluster change is unsafe" in run(
+        *playbook("replace", "-e", "replace_node=node1"), code=2
+    )  # the wrong node
     assert "none failed" in run(*playbook("replace", "--skip-tags", "monitoring", "-e", "replace_node=node2"))
     after = processes(run)
     assert (after["node1"], after["node3"]) == (before["node1"], before["node3"])
@@ -484,7 +488,7 @@ def test_a_new_cluster_begins_with_a_backup(run: Run, versions: Versions, tmp_pa
     backup = tmp_path / "last.backup"
     backup.write_bytes(base64.b64decode(run("./paxoslab", "ssh", "monitor", "sudo base64 /tmp/last.backup")))
     deploy = playbook("deploy", "--tags", "nodes", "-e", f"paxosnode_backup={backup}")
-    assert "Only a new cluster can begin with a backup" in " ".join(run(*deploy, code=2).split())
+    assert "A backup can only be restored into a new cluster" in " ".join(run(*deploy, code=2).split())
     for name in ("node1", "node2", "node3"):
         run("./paxoslab", "ssh", name, "sudo systemctl stop paxosnode && sudo rm -r /var/lib/paxosnode/data")
     run(*deploy, *versions["broken"].result())

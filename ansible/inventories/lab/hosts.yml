@@ -1,12 +1,12 @@
 ---
-# Your machines. Edit this file; nothing else needs editing.
+# The inventory for your own hosts. This is the only file that you must edit.
 #
-#   1. ansible_host: the address of each machine, as the other machines reach it too.
-#   2. ansible_user: who you log in as. That user must be able to use sudo (with a password: --ask-become-pass).
-#   3. Try it: ansible all -m ansible.builtin.ping
+#   1. ansible_host: each host's address, which the other hosts must also be able to reach.
+#   2. ansible_user: the SSH user, which needs sudo. If sudo requires a password, pass --ask-become-pass.
+#   3. Test the connection: ansible all -m ansible.builtin.ping
 #
-# A node keeps its paxosnode_id for ever: what it has promised, it has promised under this number.
-# For five machines add node4 and node5.
+# Never change a node's paxosnode_id: its promises and votes are recorded under that ID.
+# For a five-node cluster, add node4 and node5.
 all:
   vars:
     ansible_user: student

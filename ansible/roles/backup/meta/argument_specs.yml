@@ -1,14 +1,14 @@
 ---
 argument_specs:
   main:
-    short_description: A timer that backs the cluster up, or one that tries the newest backup.
+    short_description: Schedule backups and test restores with systemd timers
     options:
       backup_folder:
         type: path
-        description: Where the backups are written. Better on another machine, mounted here.
+        description: Directory that stores the backups. Prefer a mount of remote storage.
       backup_calendar:
         type: str
-        description: When, as OnCalendar= of a systemd timer. At least once a day, else PaxosBackupOld fires.
+        description: Backup schedule, in systemd's OnCalendar format. PaxosBackupOld fires unless backups run at least daily.
       backup_keep:
         type: int
-        description: How many backups are kept.
+        description: Number of backups to retain.

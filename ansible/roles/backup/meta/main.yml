@@ -2,7 +2,7 @@
 galaxy_info:
   role_name: backup
   author: Paxos-Twisted
-  description: A timer that backs the cluster up
+  description: Schedule backups and test restores with systemd timers
   license: Apache-2.0
   min_ansible_version: "2.19"
   platforms:

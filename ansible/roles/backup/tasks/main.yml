@@ -1,15 +1,16 @@
 ---
-- name: Write the script, its service and its timer
+- name: Install the job
   ansible.builtin.import_role:
     name: cluster
     tasks_from: files
   vars:
+    cluster_files_description: the job's script, service and timer
     cluster_files:
-      - {path: "/usr/local/lib/{{ backup_job.name }}", src: "roles/backup/files/{{ backup_job.name }}", mode: "0755"}
+      - {path: "/usr/local/lib/{{ backup_job.name }}", src: "{{ backup_job.name }}", mode: "0755"}
       - {path: "/etc/systemd/system/{{ backup_job.name }}.service", content: "{{ lookup('ansible.builtin.template', 'job.service.j2') }}"}
       - {path: "/etc/systemd/system/{{ backup_job.name }}.timer", content: "{{ lookup('ansible.builtin.template', 'job.timer.j2') }}"}
 
-- name: Start the timer, and at every boot
+- name: Start and enable the timer
   ansible.builtin.systemd_service:
     name: "{{ backup_job.name }}.timer"
     enabled: true
@@ -17,33 +18,33 @@
     daemon_reload: true
   when: not ansible_check_mode
 
-- name: Begin a load
+- name: Start the test load
   ansible.builtin.include_role:
     name: cluster
     tasks_from: load
 
-# The journal may get to know its last words a little later, so they are waited for.
-- name: Run it now
+# Sync the journal first, because the job's last lines may not have been written yet.
+- name: Run the job once
   ansible.builtin.shell: |
     since=$(date +%s.%6N)
     systemctl start {{ backup_job.name }}.service; code=$?
     journalctl --sync
     journalctl --identifier={{ backup_job.name }} --since="@$since" --output=cat --no-pager --quiet
     exit $code
-  register: backup_said
+  register: backup_result
   changed_when: false
   failed_when: false
 
-- name: End the load and judge
+- name: Stop the test load and verify the cluster
   ansible.builtin.include_role:
     name: cluster
-    tasks_from: judge
-  # A backup is to be tried also when the cluster is gone.
+    tasks_from: stop_load
+  # A test restore must also work when the cluster is down.
   when: cluster_load | bool or not backup_is_trial | default(false)
 
-- name: Give the verdict
+- name: Check that the job succeeded
   ansible.builtin.assert:
-    that: backup_said.rc == 0
-    success_msg: "{{ backup_said.stdout_lines | select('search', backup_job.verdict) | join(' ') }}"
-    fail_msg: "{{ backup_job.what }} failed: {{ backup_said.stdout_lines[-5:] | join(' ') }}"
+    that: backup_result.rc == 0
+    success_msg: "{{ backup_result.stdout_lines | select('search', backup_job.success_pattern) | join(' ') }}"
+    fail_msg: "{{ backup_job.description }} failed: {{ backup_result.stdout_lines[-5:] | join(' ') }}"
   when: not ansible_check_mode

@@ -1,15 +1,15 @@
 ---
-# What runs by a timer: restore.yml says backup_is_trial.
-backup_job: "{{ backup_trying if backup_is_trial | default(false) else backup_making }}"
-backup_making:
+# The job to schedule. restore.yml sets backup_is_trial.
+backup_job: "{{ backup_verify_job if backup_is_trial | default(false) else backup_create_job }}"
+backup_create_job:
   name: paxos-backup
-  what: Backup
+  description: Backup
   arguments: "{{ backup_folder }} {{ backup_keep }}"
   calendar: "{{ backup_calendar }}"
-  verdict: is good
-backup_trying:
+  success_pattern: is good
+backup_verify_job:
   name: paxos-backup-trial
-  what: Trial of the newest backup
+  description: Test restore
   arguments: "{{ backup_folder }}"
   calendar: weekly
-  verdict: was restored
+  success_pattern: was restored

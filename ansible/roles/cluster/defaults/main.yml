@@ -14,8 +14,8 @@ cluster_state_mib: 512
 cluster_port: 7101
 cluster_http_port: 7201
 cluster_security: tls
-cluster_certs: "{{ playbook_dir }}/.secrets/{{ inventory_dir | basename }}-{{ cluster_name }}"
-cluster_source: "{{ playbook_dir | dirname }}"
-cluster_build_dir: "{{ playbook_dir }}/.build"
+cluster_certs: "{{ cluster_repository }}/ansible/.secrets/{{ inventory_dir | basename }}-{{ cluster_name }}"
+cluster_source: "{{ cluster_repository }}"
+cluster_build_dir: "{{ cluster_repository }}/ansible/.build"
 cluster_install_dir: /opt/paxos-twisted
 cluster_load: false

@@ -1,5 +1,6 @@
 #!/bin/sh
-# install.sh PYTHON FOLDER PROGRAM...: unpack FOLDER.tar.gz, an archive of tools/release.py, into a new virtual environment.
+# Usage: install.sh PYTHON DIRECTORY PROGRAM...
+# Unpack DIRECTORY.tar.gz, built by tools/release.py, into a new virtual environment.
 set -eu
 umask 022
 python=$1 folder=$2
@@ -12,11 +13,11 @@ rm "$folder.tar.gz"
 cd "$folder"
 grep --directories=skip --files-with-matches --line-regexp '#!python' bin/* | xargs sed -i "1s|.*|#!$folder/bin/python|"
 
-# Nodes may not write here. So compile now what the controller could not, and let twistd list its plugins.
+# This directory is read-only for the service, so compile the remaining bytecode and build Twisted's plugin cache now.
 bin/python -m compileall -q -i compile.txt
 bin/twistd --help >/dev/null
 
-# Try the programs while no node depends on them.
+# Smoke-test the commands before any node depends on them.
 for program in "$@"; do
     "bin/$program" --version
 done

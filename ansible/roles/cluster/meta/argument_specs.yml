@@ -1,85 +1,85 @@
 ---
 argument_specs:
   main:
-    short_description: What a cluster is, and the programs that all its machines have.
+    short_description: Shared cluster settings, preflight checks and software installation
     description:
-      - Holds the settings that nodes, clients and the monitoring share; other roles depend on it.
-      - Its other entry points check the inventory and the machines, build the release, and install it.
+      - Defines the settings shared by nodes, clients and monitoring. The other roles depend on it.
+      - Its other entry points validate the inventory and the hosts, and build and install the release.
     options:
       cluster_name:
         type: str
-        description: Name of the cluster. Nodes and clients of two clusters never talk to each other.
+        description: Cluster name. Nodes reject peers and clients that use a different name.
       cluster_application:
         type: str
-        description: What is replicated. The name of a folder in paxos_twisted/apps, such as bank, kv, chat or auction.
+        description: Application to replicate. The name of a package in paxos_twisted/apps, such as bank, kv, chat or auction.
       cluster_engine:
         type: str
         choices: [epaxos, multipaxos, primary-backup]
-        description: How the replicas agree.
+        description: Replication protocol.
       cluster_profile:
         type: str
         choices: [default, lab]
-        description: Where alpha and the detector's policy come from (docs/configuration.md).
+        description: Preset that provides the defaults for alpha and the failure detector policy. See docs/configuration.md.
       cluster_alpha:
         type: int
-        description: Slots that may be open above the last one up to which all are decided. Left out means as the profile says.
+        description: Maximum number of slots in flight beyond the decided prefix. The default depends on the profile.
       cluster_detector:
         type: dict
-        description: Keys policy, heartbeat, delay, delta of docs/configuration.md.
+        description: Failure detector settings (policy, heartbeat, delay, delta). See docs/configuration.md.
       cluster_timeouts:
         type: dict
-        description: Keys phase1, phase2, catch_up, disk_slow of docs/configuration.md.
+        description: Timeouts (phase1, phase2, catch_up, disk_slow). See docs/configuration.md.
       cluster_multipaxos:
         type: dict
-        description: Key thrifty of docs/configuration.md, for the engine multipaxos.
+        description: Multi-Paxos settings (thrifty). See docs/configuration.md.
       cluster_epaxos:
         type: dict
-        description: Keys thrifty, answer, recover, hold of docs/configuration.md, for the engine epaxos.
+        description: EPaxos settings (thrifty, answer, recover, hold). See docs/configuration.md.
       cluster_primary_backup:
         type: dict
-        description: Key mode of docs/configuration.md, for the engine primary-backup.
+        description: Primary-backup settings (mode). See docs/configuration.md.
       cluster_snapshot_every:
         type: int
-        description: Slots between two snapshots.
+        description: Number of slots between snapshots.
       cluster_session_expiry:
         type: int
-        description: Slots of silence after which a client session is forgotten.
+        description: Number of slots after which an idle client session expires.
       cluster_state_mib:
         type: int
-        description: What the application's state may count for, in MiB.
+        description: Size limit for the application state, in MiB.
       cluster_reads_take_slots:
         type: bool
-        description: Whether reads go through the log like writes. Left out means as the profile says.
+        description: Whether reads go through the log like writes. The default depends on the profile.
       cluster_port:
         type: int
-        description: Port for peers and clients.
+        description: TCP port for peer and client connections.
       cluster_http_port:
         type: int
-        description: Port for metrics, health, status and orders.
+        description: TCP port for metrics, health checks, status and the admin API.
       cluster_pages:
         type: str
         choices: [closed, open]
-        description: Whether the HTTP pages that only show something answer everybody. By default they do not.
+        description: Whether read-only HTTP endpoints require authentication (closed, the default) or not (open).
       cluster_security:
         type: str
         choices: [tls, clear]
-        description: Whether connections are encrypted, and nodes and clients show certificates.
+        description: Whether connections use mutual TLS (tls) or unauthenticated plaintext (clear).
       cluster_certs:
         type: path
         description: >-
-          Folder on the controller with the cluster's certificates, and the key that signs them. Made at the first deploy;
-          keep it.
+          Directory on the controller that holds the certificates and private keys, including the CA key. The first
+          deployment creates it. Back it up and keep it private.
       cluster_source:
         type: path
-        description: The tree that the programs are built from, e.g. one with a seeded bug. Default is this repository.
+        description: Source tree to build the release from. The default is the repository that contains this role.
       cluster_build_dir:
         type: path
-        description: Where the controller keeps what it has built.
+        description: Directory on the controller that caches built releases.
       cluster_install_dir:
         type: path
-        description: Where machines keep the programs, one folder for each release.
+        description: Installation directory on the hosts. Each release gets a subdirectory.
       cluster_load:
         type: bool
         description: >-
-          Playbooks that change a running cluster run a bench meanwhile, and fail if one of its commands does. It writes at
-          random, in a bank to the accounts 0 to 1000. So it is not for a cluster with real data.
+          Whether to run a benchmark during maintenance playbooks and fail if any request fails. The benchmark writes random
+          data (for the bank, to accounts 0 to 1000), so do not enable it on a cluster with real data.

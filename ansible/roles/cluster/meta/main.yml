@@ -2,7 +2,7 @@
 galaxy_info:
   role_name: cluster
   author: Paxos-Twisted
-  description: What a cluster is, and the programs that all its machines have
+  description: Shared cluster settings, preflight checks and software installation
   license: Apache-2.0
   min_ansible_version: "2.19"
   platforms:

@@ -1,9 +1,10 @@
 ---
-# On the controller, and in check mode too: it fills a folder of its own, and without it there is nothing to compare with.
-- name: Build the release for each kind of machine
+# This runs on the controller, even in check mode, because later tasks need the release ID. It writes only to
+# cluster_build_dir.
+- name: Build the release for each target platform
   ansible.builtin.command:
     argv: >-
-      {{ [ansible_playbook_python, playbook_dir ~ '/tools/release.py', '--source', cluster_source, '--out', cluster_build_dir]
+      {{ [ansible_playbook_python, cluster_repository ~ '/ansible/tools/release.py', '--source', cluster_source, '--out', cluster_build_dir]
          + (cluster_targets | unique | map('regex_replace', '^', '--target=') | list) }}
   vars:
     cluster_targets: "{{ ansible_play_hosts | map('extract', hostvars, 'cluster_target') }}"
@@ -14,6 +15,6 @@
   become: false
   delegate_to: localhost
 
-- name: Know the release
+- name: Select the release for the host's platform
   ansible.builtin.set_fact:
     cluster_release: "{{ (cluster_built.stdout | from_json)[cluster_target] }}"

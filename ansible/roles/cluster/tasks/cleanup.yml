@@ -1,5 +1,5 @@
 ---
-- name: Remove all releases but this one and the two before it
+- name: Remove all releases except the current one and the previous two
   ansible.builtin.file:
     path: "{{ cluster_install_dir }}/{{ item }}"
     state: absent

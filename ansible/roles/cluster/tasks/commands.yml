@@ -1,7 +1,7 @@
 ---
-# People and timers use the commands of this release from now on.
+# Make this release's commands the default for users and timers.
 
-- name: Point to the release
+- name: Point the current symlink at the release
   ansible.builtin.file:
     src: "{{ cluster_release.release }}"
     dest: "{{ cluster_install_dir }}/current"
@@ -10,7 +10,7 @@
     follow: false
   when: cluster_machine.facts.programs.current != cluster_release.release
 
-- name: Put the commands on the path
+- name: Link the commands into /usr/local/bin
   ansible.builtin.command:
     argv: "{{ ['ln', '--symbolic', '--force', '--target-directory=/usr/local/bin'] + cluster_unlinked }}"
   vars:

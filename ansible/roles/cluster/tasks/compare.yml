@@ -1,6 +1,7 @@
 ---
-# While clients write, nodes are seldom at the same slot, and verify cannot tell (4). Then it is enough that all are ready.
-- name: Check that all nodes are ready, and none differs
+# Under write load, the nodes are rarely at the same slot, so verify may be inconclusive (exit code 4). In that case, only
+# require that all nodes are ready.
+- name: Check that all nodes are ready and none has diverged
   ansible.builtin.command:
     argv: [/usr/local/bin/paxosctl, --config, "{{ cluster_client_config }}", --output, json, verify, --wait, 2s]
   register: cluster_compared
@@ -14,7 +15,7 @@
   delay: 1
   run_once: true
 
-- name: Say what was seen
+- name: Print the result of the consistency check
   ansible.builtin.debug:
-    msg: "{{ 'all nodes agree' if cluster_compared.rc == 0 else 'all nodes are ready; they do not rest long enough to be compared' }}"
+    msg: "{{ 'all nodes agree' if cluster_compared.rc == 0 else 'all nodes are ready; their states could not be compared because of ongoing writes' }}"
   run_once: true

@@ -1,20 +1,22 @@
 ---
-# Gives the machine the folders and files of the list `cluster_files`, in their order. Each has a `path`, and may have:
+# Create the directories and files in `cluster_files`, in order. `cluster_files_description` describes them in the task name.
+# Each entry has a `path` and these optional keys:
 #
-#   src or content       a file of the controller, or a text. With neither it is a folder.
-#   owner, group, mode   root, root, and 0644 for a file or 0755 for a folder
-#   validate, notify     as for the module copy
+#   src or content       A file on the controller, or literal text. An entry with neither is a directory.
+#   owner, group, mode   The defaults are root, root, and 0644 for a file or 0755 for a directory.
+#   validate, notify     As in a copy task.
+#   diff                 Whether --diff shows the contents.
 #
-# --diff shows nothing of a folder called certs.
+# By default, --diff hides the contents of files that are not world-readable or are under a directory named certs.
 
-- name: Write the files
+- name: Write {{ cluster_files_description | default('the files') }}
   paxos_files:
     files: >-
       {% set rows = cluster_files -%}
       {{ rows | with_contents(query('ansible.builtin.file', *(rows | selectattr('src', 'defined') | map(attribute='src')), rstrip=false)) }}
   register: cluster_written
 
-- name: Tell the handlers
+- name: Notify the handlers of changed files
   ansible.builtin.debug:
     msg: "{{ item }}"
   changed_when: true

@@ -1,20 +1,20 @@
 ---
-# With cluster_load: clients that go on working until judge.yml ends them, on the first host of the play.
+# If cluster_load is set, run a benchmark on the play's first host until stop_load.yml stops it.
 
-- name: Name an auction
+- name: Choose an auction name for the test load
   ansible.builtin.set_fact:
     cluster_auction: load-{{ now(fmt='%s') }}
   run_once: true
 
-# To bids in an auction that does not exist there is one answer only: nothing could be judged by it.
-- name: Open an auction to bid in
+# Every bid in a nonexistent auction gets the same reply, which would test nothing.
+- name: Open the auction for the test load
   ansible.builtin.command:
     argv: [/usr/local/bin/auctionclient, "--config={{ cluster_client_config }}", start, "{{ cluster_auction }}", open]
   changed_when: false
   when: cluster_load | bool and cluster_application == 'auction'
   run_once: true
 
-- name: End the load of a playbook that has failed
+- name: Stop any test load left by a failed run
   ansible.builtin.systemd_service:
     name: paxos-load.service
     state: stopped
@@ -23,11 +23,11 @@
   when: cluster_load | bool
   run_once: true
 
-- name: Begin a load that lasts until it is stopped
+- name: Start the paxos-load service
   ansible.builtin.command:
-    argv: "{{ cluster_bench_words | flatten + (['--auction=' ~ cluster_auction] if cluster_application == 'auction' else []) }}"
+    argv: "{{ cluster_bench_argv | flatten + (['--auction=' ~ cluster_auction] if cluster_application == 'auction' else []) }}"
   vars:
-    cluster_bench_words:
+    cluster_bench_argv:
       - systemd-run
       - --unit=paxos-load
       - --collect
@@ -49,12 +49,12 @@
   when: cluster_load | bool
   run_once: true
 
-# A short step could be over before the program has started.
-- name: Wait until the load is answered
+# Without this wait, a short operation could finish before the benchmark starts.
+- name: Wait for the first reply to the test load
   ansible.builtin.wait_for:
     path: /run/paxos-load/metrics
     search_regex: bankclient_request_duration_seconds_count\S* [1-9]
     timeout: 60
-    msg: The load gets no answer. Does the cluster serve? See `journalctl --unit=paxos-load`.
+    msg: The test load received no replies. Check that the cluster is available, and see `journalctl --unit=paxos-load`.
   when: cluster_load | bool and not ansible_check_mode
   run_once: true

@@ -1,5 +1,5 @@
 ---
-- name: Look at the machine
+- name: Gather host facts
   paxos_facts:
     unit: "{{ cluster_unit }}"
     data_dir: "{{ cluster_node_data }}"
@@ -13,10 +13,10 @@
   ignore_unreachable: true
   failed_when: false
 
-- name: Check the machines
+- name: Run host preflight checks
   ansible.builtin.fail:
     msg: |-
-      These machines cannot be used as they are. Nothing was touched.
+      Host preflight checks failed. No changes were made.
       {% for problem in cluster_problems %}
       - {{ problem }}
       {% endfor %}
@@ -28,6 +28,6 @@
   become: false
   delegate_to: localhost
 
-- name: Know which kind of machine it is
+- name: Record the host's target platform
   ansible.builtin.set_fact:
     cluster_target: "{{ cluster_machine.facts.python[:2] | join('.') }}-{{ cluster_machine.facts.machine }}"

@@ -1,2 +1,2 @@
 ---
-# Nothing: this role gives others its settings. Its work is in the other files of this folder.
+# Other roles depend on this one for its variables. Its tasks are included with tasks_from; see README.md.

@@ -1,27 +1,27 @@
 ---
-# What is wrong with the cluster as a whole, before a node is touched. Runs on the nodes, after machines.yml.
+# Run cluster-wide checks before any node is modified, then issue certificates. Run this on the nodes, after machines.yml.
 
-- name: Read what the cluster runs with
+- name: Combine the facts of all nodes
   ansible.builtin.set_fact:
     cluster_found: "{{ dict(groups['paxosnodes'] | zip(groups['paxosnodes'] | map('extract', hostvars, ['cluster_machine', 'facts']))) }}"
   run_once: true
 
-- name: Check that a backup would overwrite nothing
+- name: Check that restoring a backup would not overwrite data
   ansible.builtin.assert:
     that: cluster_with_data | length == 0
     quiet: true
     fail_msg: >-
-      Only a new cluster can begin with a backup, but there is data on {{ cluster_with_data | join(', ') }}. Nothing was
-      touched. If it is not needed, remove it with destroy.yml.
+      A backup can only be restored into a new cluster, but there is data on {{ cluster_with_data | join(', ') }}. No changes
+      were made. If you no longer need that data, remove it with destroy.yml.
   vars:
     cluster_with_data: "{{ cluster_found | dict2items | selectattr('value.data.has_log') | map(attribute='key') }}"
   when: paxosnode_backup | default('') | length > 0
   run_once: true
 
-- name: Check what would change in the cluster
+- name: Reject unsafe cluster changes
   ansible.builtin.fail:
     msg: |-
-      The cluster cannot be changed like this. It was left as it is.
+      The requested cluster change is unsafe. No changes were made.
       {% for problem in cluster_problems %}
       - {{ problem }}
       {% endfor %}
@@ -29,7 +29,7 @@
     cluster_with_data: "{{ cluster_found | dict2items | selectattr('value.data.has_log') }}"
     cluster_configs: "{{ dict(cluster_with_data | map(attribute='key') | zip(cluster_with_data | map(attribute='value.config'))) }}"
     cluster_problems: >-
-      {{ lookup('ansible.builtin.template', 'cluster.yml.j2') | change_problems(cluster_configs, deploy_stop_all | default(false) | bool, cluster_anew)
+      {{ cluster_config_content | change_problems(cluster_configs, deploy_stop_all | default(false) | bool, cluster_new_ids)
          + (cluster_found | start_problems(paxosnode_first_start | default([]), cluster_ids, replace_node | default('')))
          + ([] if paxosnode_backup | default('') | length > 0 else cluster_machines | founding_problems(groups['paxosnodes'], cluster_name | string)) }}
     cluster_machines: "{{ dict(groups['all'] | zip(groups['all'] | map('extract', hostvars, ['cluster_machine', 'facts']) | map('default', none))) }}"
@@ -37,11 +37,11 @@
   when: cluster_problems | length > 0
   run_once: true
 
-- name: Check that the nodes can move at once
-  when: cluster_found | moves_half(lookup('ansible.builtin.template', 'cluster.yml.j2'), cluster_anew)
+- name: Check whether half or more of the node addresses can change
+  when: cluster_found | moves_half(cluster_config_content, cluster_new_ids)
   run_once: true
   block:
-    - name: Ask whether the members have ever changed
+    - name: Query the membership epoch
       ansible.builtin.command:
         argv: [/usr/local/bin/paxosctl, --config, "{{ cluster_node_config }}", --output, json, members]
       register: cluster_members
@@ -49,29 +49,29 @@
       failed_when: false
       check_mode: false
 
-    - name: Say that they cannot
+    - name: Reject the new addresses if the membership has ever changed
       ansible.builtin.fail:
         msg: >-
-          Half of the nodes or more get another address. That works only before the first change of members. Nothing was
-          touched. Move one node at a time, or begin a new cluster with a backup.
+          The addresses of half or more of the nodes would change, which is only possible before the first membership change.
+          No changes were made. Move one node at a time, or restore a backup into a new cluster.
       when: cluster_members.stdout | default('') is search('"epoch". ?[1-9]')
 
-- name: Check that the nodes trust the same authority
+- name: Check that the nodes trust the controller's CA
   ansible.builtin.assert:
     that: cluster_others | length == 0 or deploy_stop_all | default(false) | bool
     quiet: true
     fail_msg: >-
-      The nodes trust another authority than {{ cluster_authority }}, and nodes with different ones refuse each other. Nothing
-      was touched. Bring back the folder that the cluster was deployed with, or say -e deploy_stop_all=yes to give the nodes
-      new certificates.
+      The nodes trust a different CA than {{ cluster_authority }}, and nodes with different CAs reject each other. No changes
+      were made. Restore the certificate directory that the cluster was deployed with, or pass -e deploy_stop_all=yes to
+      replace all certificates.
   vars:
     cluster_authority: "{{ cluster_certs }}/ca.crt"
     cluster_own: "{{ lookup('ansible.builtin.file', cluster_authority) | trim | hash('sha256') if cluster_authority is exists else '' }}"
     cluster_others: "{{ cluster_found.values() | map(attribute='authority_digest') | reject('equalto', '') | unique | difference([cluster_own]) }}"
   run_once: true
 
-# On the controller, and in check mode too. What is there and does not end soon stays as it is.
-- name: Make the certificates that are missing
+# This runs on the controller, even in check mode. Existing certificates are kept unless they expire soon.
+- name: Issue missing and expiring certificates
   ansible.builtin.command:
     argv: >-
       {{ [ansible_playbook_python, '-m', 'paxos_twisted.authority', cluster_certs, cluster_name] + cluster_hosts_named
@@ -82,8 +82,8 @@
          | map('regex_replace', ':[0-9]+$', '') | map('trim', '[]')) | map('join', '=') }}
   environment:
     PYTHONPATH: "{{ cluster_source }}"
-  register: cluster_certs_made
-  changed_when: cluster_certs_made.stdout != ''
+  register: cluster_certs_issued
+  changed_when: cluster_certs_issued.stdout != ''
   check_mode: false
   run_once: true
   become: false

@@ -1,10 +1,10 @@
 ---
-# Installs the Debian packages of the list `cluster_packages`. The module apt takes seconds even if they are there.
+# Install the Debian packages in `cluster_packages`. Skip apt when all are present, because it takes seconds even then.
 
-- name: Install what is missing
+- name: Install missing packages
   when: cluster_packages is not subset(cluster_machine.facts.packages)
   block:
-    - name: Refresh apt's lists
+    - name: Update the apt cache
       ansible.builtin.apt:
         update_cache: true
         cache_valid_time: 86400

@@ -1,5 +1,5 @@
 ---
-# Each release has a folder of its own, so that a running node keeps its files until it is restarted.
+# Each release has its own directory, so a running node keeps its files until it restarts.
 
 - name: Install the release
   when: cluster_release.release not in cluster_machine.facts.programs.complete
@@ -12,7 +12,7 @@
         directory_mode: "0755"
       diff: false
 
-    - name: Unpack it, and try its programs
+    - name: Unpack the release and smoke-test its commands
       ansible.builtin.script:
         executable: /bin/sh
         cmd: install.sh {{ cluster_machine.facts.python_executable | quote }} {{ cluster_home | quote }} paxosnode paxosctl {{ cluster_client[0] }}

@@ -1,5 +1,7 @@
 ---
-# What follows from the inventory. Not to be set.
+# Internal variables derived from the inventory. Do not override them.
+cluster_repository: "{{ '.' | repository_path }}"
+cluster_config_content: "{{ lookup('ansible.builtin.template', cluster_repository ~ '/ansible/roles/cluster/templates/cluster.yml.j2') }}"
 cluster_hosts_known: "{{ hostvars | cluster_hosts(groups['all']) }}"
 cluster_nodes_known: "{{ groups['paxosnodes'] | cluster_nodes(cluster_hosts_known) }}"
 cluster_unit: paxosnode.service
@@ -9,11 +11,11 @@ cluster_node_data: /var/lib/paxosnode/data
 cluster_client_config: /etc/paxos-twisted/cluster.yml
 cluster_client_certs: /etc/paxos-twisted/certs
 cluster_home: "{{ cluster_install_dir }}/{{ cluster_release.release }}"
-# What its clients type: bankclient, kvclient, chatclient, auctionclient, or paxosclient NAME.
+# The client command: bankclient, kvclient, chatclient, auctionclient or paxosclient NAME.
 cluster_client: >-
   {{ [cluster_application ~ 'client'] if cluster_application in ['bank', 'kv', 'chat', 'auction'] else ['paxosclient', cluster_application] }}
-# The files of cluster_certs that tell whom to trust.
+# The CA certificate and the revocation list, if there is one.
 cluster_trust: "{{ ['ca.crt'] + (['ca.revoked'] if (cluster_certs ~ '/ca.revoked') is exists else []) }}"
-# The ids of nodes that begin with an empty disk, although others have data.
-cluster_anew: >-
+# IDs of the nodes that join an existing cluster with an empty data directory.
+cluster_new_ids: >-
   {{ cluster_nodes_known | selectattr('host', 'in', paxosnode_first_start | default([]) + [replace_node | default('')]) | map(attribute='id') }}

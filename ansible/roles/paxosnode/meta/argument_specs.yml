@@ -1,37 +1,37 @@
 ---
 argument_specs:
   main:
-    short_description: A node of the cluster.
+    short_description: Configure and run a cluster node
     description:
-      - Installs the node's user, configuration and service, and starts it. Nodes are restarted one at a time, and only while all others are ready.
+      - Creates the service account, configuration and systemd unit. Other entry points start, restart and verify the node.
     options:
       paxosnode_id:
         type: int
         required: true
-        description: The node's number, from 1 to 999. It keeps it for ever.
+        description: Unique node ID, from 1 to 999. It must never change.
       paxosnode_user:
         type: str
-        description: Who it runs as.
+        description: System account that runs the node.
       paxosnode_log_level:
         type: str
         choices: [debug, info, warn, error, critical]
-        description: From which level on it logs.
+        description: Minimum log level.
       paxosnode_json_log:
         type: bool
-        description: Log one JSON object a line, for programs, instead of lines for people.
+        description: Whether to log JSON Lines instead of plain text.
       paxosnode_watchdog:
         type: str
-        description: A reactor that is blocked for longer is killed and started again. A systemd time span.
+        description: How long the reactor may be blocked before systemd restarts the node, as a systemd time span.
       paxosnode_memory_max:
         type: str
-        description: Memory beyond which the node is killed and started again. Of systemd, e.g. 1G.
+        description: Memory limit (systemd's MemoryMax), such as 1G. The node is killed and restarted if it exceeds the limit.
       paxosnode_ready_timeout:
         type: int
-        description: Seconds that a node may take after a start until it is ready and has caught up, and a change of members.
+        description: Time to wait for a node to become ready and catch up, or for a membership change, in seconds.
       paxosnode_first_start:
         type: list
         elements: str
-        description: Hosts that begin with an empty disk although others have data. Say it on the command line only.
+        description: Hosts that may join an existing cluster with an empty data directory. Set it only on the command line.
       paxosnode_backup:
         type: str
-        description: A backup on the controller, with which a new cluster begins. Say it on the command line only.
+        description: Backup file on the controller to initialize a new cluster from. Set it only on the command line.

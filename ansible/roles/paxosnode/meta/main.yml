@@ -2,7 +2,7 @@
 galaxy_info:
   role_name: paxosnode
   author: Paxos-Twisted
-  description: A node of the cluster, as a hardened service that tells when it is ready
+  description: Run a cluster node as a hardened systemd service
   license: Apache-2.0
   min_ansible_version: "2.19"
   platforms:

@@ -1,6 +1,6 @@
 ---
-# What may be done to all nodes at once: nothing here restarts a node. See start.yml and restart.yml.
-- name: Make the node's user
+# These tasks never restart a node, so they can run on all nodes in parallel. See also start.yml and restart.yml.
+- name: Create the service account
   ansible.builtin.user:
     name: "{{ paxosnode_user }}"
     system: true
@@ -8,17 +8,18 @@
     home: /var/lib/paxosnode
     create_home: false
 
-- name: Preflight
+- name: Run node preflight checks
   ansible.builtin.import_tasks: preflight.yml
-  tags: [clients] # it comes before the commands of a release are used
+  tags: [clients] # must run before the release's command-line tools are activated
 
-- name: Write its certificate, its configuration and its unit
+- name: Configure the node
   ansible.builtin.import_role:
     name: cluster
     tasks_from: files
   vars:
+    cluster_files_description: the node's certificate, configuration and systemd unit
     cluster_files: "{{ paxosnode_folders + paxosnode_certificate + paxosnode_settings }}"
   when: not ansible_check_mode or cluster_machine.facts.unit.exists
 
-- name: Reload systemd if its unit has changed
+- name: Reload systemd if the unit changed
   ansible.builtin.meta: flush_handlers

@@ -1,27 +1,28 @@
 ---
-- name: Ask when its certificate ends
+- name: Read the current certificate's expiry time
   ansible.builtin.uri:
     url: "{{ paxosnode_pages }}/metrics"
     client_cert: "{{ paxosnode_cert or omit }}"
     client_key: "{{ paxosnode_key or omit }}"
-    validate_certs: false # the machine asks itself
+    validate_certs: false # the host connects to its own node
     return_content: true
   register: paxosnode_before
-  failed_when: false # the old certificate may not count any more
+  failed_when: false # the old certificate may have expired or been revoked
 
-- name: Write the new one
+- name: Install the new certificate
   ansible.builtin.import_role:
     name: cluster
     tasks_from: files
   vars:
+    cluster_files_description: the node's certificate
     cluster_files: "{{ paxosnode_certificate }}"
 
-- name: Wait until the node uses it
+- name: Wait until the node loads the new certificate
   ansible.builtin.uri:
     url: "{{ paxosnode_pages }}/metrics"
     client_cert: "{{ paxosnode_cert or omit }}"
     client_key: "{{ paxosnode_key or omit }}"
-    validate_certs: false # the machine asks itself
+    validate_certs: false # the host connects to its own node
     return_content: true
   register: paxosnode_after
   until:

@@ -1,19 +1,19 @@
 ---
-# One node at a time: a play with `serial: 1` includes this.
+# Include this from a play with `serial: 1`, so that only one node is down at a time.
 
-- name: Look at what runs
+- name: Read the running node's deployment hash
   paxos_facts:
     unit: "{{ cluster_unit }}"
   register: paxosnode_running
   when: not paxosnode_restart | default(false) | bool
 
-- name: Leave alone a node that runs as it should
+- name: Skip the restart if the node is up to date
   ansible.builtin.meta: end_role
   when: >-
     not paxosnode_restart | default(false) | bool
     and (paxosnode_running.facts.unit.deployment == paxosnode_deployment or ansible_check_mode and not cluster_machine.facts.unit.exists)
 
-- name: Wait until all others are ready
+- name: Wait until all other nodes are ready
   ansible.builtin.uri:
     url: "http://{{ item.http }}/readyz"
     timeout: 3
@@ -25,13 +25,13 @@
   retries: "{{ paxosnode_ready_timeout }}"
   delay: 1
 
-- name: Restart it
+- name: Restart the paxosnode service
   ansible.builtin.systemd_service:
     name: "{{ cluster_unit }}"
     enabled: true
     state: restarted
     no_block: true
 
-- name: Wait until it serves
+- name: Wait for the node to become ready
   ansible.builtin.import_tasks: wait.yml
   when: not ansible_check_mode

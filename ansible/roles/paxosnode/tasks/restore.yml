@@ -1,18 +1,19 @@
 ---
-# The data directory of a node of a new cluster, made of paxosnode_backup. The node checks the state hash when it starts.
+# Create the node's data directory from paxosnode_backup. The node verifies the state hash at startup.
 
 - name: Restore the backup
   vars:
     paxosnode_copy: "{{ cluster_node_data | dirname }}/{{ paxosnode_backup | basename }}"
   block:
-    - name: Bring the backup to the machine
+    - name: Copy the backup to the host
       ansible.builtin.copy:
         src: "{{ paxosnode_backup }}"
         dest: "{{ paxosnode_copy }}"
         owner: "{{ paxosnode_user }}"
         mode: "0600"
+      diff: false # the backup contains application data and password hashes
 
-    - name: Make the data directory of it
+    - name: Create the data directory from the backup
       ansible.builtin.command:
         argv:
           - runuser
@@ -25,7 +26,7 @@
           - "{{ paxosnode_id }}"
       changed_when: true
   always:
-    - name: Remove the copy
+    - name: Remove the backup from the host
       ansible.builtin.file:
         path: "{{ paxosnode_copy }}"
         state: absent

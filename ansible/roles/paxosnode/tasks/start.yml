@@ -1,11 +1,11 @@
 ---
-# The first start of all nodes at once: alone, none could be ready.
+# Start all nodes together, because a node cannot become ready without a quorum.
 
-- name: Begin with a backup
+- name: Initialize the node from a backup
   ansible.builtin.include_tasks: restore.yml
   when: paxosnode_backup | length > 0 and not ansible_check_mode
 
-- name: Make the data directory of a node that has never run
+- name: Initialize the data directory of a new node
   ansible.builtin.command:
     argv:
       - runuser
@@ -23,7 +23,7 @@
     creates: "{{ cluster_node_data }}/node.db"
   when: not cluster_machine.facts.data.has_log
 
-- name: Start the node, and at every boot
+- name: Start and enable the node
   ansible.builtin.systemd_service:
     name: "{{ cluster_unit }}"
     enabled: true
@@ -31,31 +31,31 @@
     no_block: true
   when: not ansible_check_mode or cluster_machine.facts.unit.exists
 
-- name: Let new nodes in, and those that have left out
+- name: Reconcile the membership with the inventory
   when:
-    # After a scale.yml that has failed, the files say what the cluster has not decided yet.
-    - scale_members is defined or cluster_found | changes_members(lookup('ansible.builtin.template', 'roles/cluster/templates/cluster.yml.j2'))
+    # After a failed scale.yml run, the configuration files may list a membership that the cluster has not committed.
+    - scale_members is defined or cluster_found | changes_members(cluster_config_content)
     - not ansible_check_mode
   block:
-    - name: Wait until the node answers
+    - name: Wait for the node's HTTP endpoint
       ansible.builtin.uri:
         url: "{{ paxosnode_pages }}/status"
         client_cert: "{{ paxosnode_cert or omit }}"
         client_key: "{{ paxosnode_key or omit }}"
-        validate_certs: false # the machine asks itself
+        validate_certs: false # the host connects to its own node
         timeout: 3
       register: paxosnode_answers
       until: paxosnode_answers is succeeded
       retries: "{{ paxosnode_ready_timeout }}"
       delay: 1
 
-    - name: Change the members
+    - name: Apply the membership change
       ansible.builtin.command:
         argv: ["{{ cluster_home }}/bin/paxosctl", --config, "{{ cluster_node_config }}", members, set, --wait, "{{ paxosnode_ready_timeout }}s"]
       register: paxosnode_members
       changed_when: "'nothing to do' not in paxosnode_members.stderr"
       run_once: true
 
-- name: Wait until it serves
+- name: Wait for the node to become ready
   ansible.builtin.import_tasks: wait.yml
   when: not ansible_check_mode

@@ -1,17 +1,17 @@
 ---
-- name: Read how well the unit is hardened
+- name: Read the systemd unit's exposure score
   ansible.builtin.command:
     argv: [systemd-analyze, security, --no-pager, "{{ cluster_unit }}"]
   register: paxosnode_security
   changed_when: false
   check_mode: false
 
-- name: Check that it is hardened
+- name: Check that the systemd unit is hardened
   ansible.builtin.assert:
     that: paxosnode_exposure | float <= 2.0
     quiet: true
     fail_msg: >-
-      {{ inventory_hostname }}: systemd-analyze security says {{ paxosnode_exposure }} for {{ cluster_unit }}; 2.0 or less
-      is wanted. Which setting does this systemd not know?
+      {{ inventory_hostname }}: {{ cluster_unit }} has an exposure score of {{ paxosnode_exposure }}; the limit is 2.0.
+      Run `systemd-analyze security {{ cluster_unit }}` on the host to see which settings are not in effect.
   vars:
     paxosnode_exposure: "{{ paxosnode_security.stdout | regex_search('exposure level for .*: ([0-9.]+)', '\\1') | first }}"

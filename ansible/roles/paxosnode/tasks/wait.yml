@@ -1,12 +1,12 @@
 ---
 - name: Wait for the node
   block:
-    - name: Wait until it is ready and has caught up
+    - name: Wait until the node is ready and has caught up
       ansible.builtin.uri:
         url: "{{ paxosnode_pages }}/status"
         client_cert: "{{ paxosnode_cert or omit }}"
         client_key: "{{ paxosnode_key or omit }}"
-        validate_certs: false # the machine asks itself
+        validate_certs: false # the host connects to its own node
         return_content: true
         timeout: 3
       register: paxosnode_status
@@ -17,7 +17,7 @@
       retries: "{{ paxosnode_ready_timeout }}"
       delay: 1
   rescue:
-    - name: Ask the node why not
+    - name: Query the reason that the node is not ready
       ansible.builtin.uri:
         url: "{{ paxosnode_http }}/readyz"
         return_content: true
@@ -26,17 +26,17 @@
       register: paxosnode_readyz
       failed_when: false
 
-    - name: Read the end of its log
+    - name: Read the end of the node's log
       ansible.builtin.command:
         argv: [journalctl, "--unit={{ cluster_unit }}", --lines=15, --no-pager, --output=cat]
       register: paxosnode_log
       changed_when: false
       failed_when: false
 
-    - name: Say why
+    - name: Report that the node is not ready
       ansible.builtin.fail:
         msg: |-
           {{ inventory_hostname }} is not ready after {{ paxosnode_ready_timeout }} s: {{ paxosnode_readyz.content | default(paxosnode_readyz.msg) | trim }}
           Its log ends with:
           {{ paxosnode_log.stdout | indent(2, first=true) }}
-      when: paxosnode_status is failed # with any_errors_fatal the others come here too
+      when: paxosnode_status is failed # with any_errors_fatal, healthy hosts also enter the rescue section

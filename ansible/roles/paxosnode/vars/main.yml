@@ -1,13 +1,13 @@
 ---
 paxosnode_unit_file: /etc/systemd/system/{{ cluster_unit }}
-# What a running node was started from: settings, program and unit. It stands in the environment of the process,
-# so that an interrupted deploy knows which nodes it has not restarted yet. The other nodes are not part of it:
-# a node hears of new members from the cluster.
+# A hash of the node's configuration, release and unit. It is stored in the process environment, so a rerun after an
+# interrupted deployment can find the nodes that still need a restart. Peers are excluded from the hash because nodes learn
+# about membership changes through the log.
 paxosnode_deployment: >-
-  {{ (lookup('ansible.builtin.template', 'roles/cluster/templates/cluster.yml.j2') | regex_replace('  - {id: (?!' ~ paxosnode_id ~ ',).*\n', '')
+  {{ (cluster_config_content | regex_replace('  - {id: (?!' ~ paxosnode_id ~ ',).*\n', '')
       ~ lookup('ansible.builtin.template', 'paxosnode.service.j2', template_vars={'paxosnode_deployment': ''})) | hash('sha256') | truncate(16, true, '') }}
 paxosnode_http: "http://{{ cluster_nodes_known | selectattr('host', 'equalto', inventory_hostname) | map(attribute='http') | first }}"
-# All pages but /readyz and /livez want to know who asks.
+# All endpoints except the health checks require a client certificate.
 paxosnode_pages: "{{ paxosnode_http | replace('http:', 'https:', 1) if cluster_security == 'tls' else paxosnode_http }}"
 paxosnode_cert: "{{ cluster_node_certs ~ '/node-' ~ paxosnode_id ~ '.crt' if cluster_security == 'tls' else '' }}"
 paxosnode_key: "{{ paxosnode_cert | regex_replace('crt$', 'key') }}"
@@ -20,9 +20,10 @@ paxosnode_certificate: >-
      | copies(cluster_certs, cluster_node_certs, owner=paxosnode_user, group=paxosnode_user, mode='0400') }}
 paxosnode_settings:
   - path: "{{ cluster_node_config }}"
-    content: "{{ lookup('ansible.builtin.template', 'roles/cluster/templates/cluster.yml.j2') }}"
+    content: "{{ cluster_config_content }}"
     group: "{{ paxosnode_user }}"
     mode: "0640"
+    diff: true
     validate: "{{ cluster_home }}/bin/paxosctl config check %s --as {{ cluster_node_config }}"
   - path: "{{ paxosnode_unit_file }}"
     content: "{{ lookup('ansible.builtin.template', 'paxosnode.service.j2') }}"

@@ -1,37 +1,37 @@
 ---
-# Ends the load of load.yml. Fails if a single command of a client failed, or if the nodes differ.
+# Stop the benchmark that load.yml started. Fail if any request failed or the replicas have diverged.
 
-- name: Ask the clients
+- name: Evaluate the test load
   when: cluster_load | bool and not ansible_check_mode
   run_once: true
   block:
-    - name: End the load
+    - name: Stop the paxos-load service
       ansible.builtin.systemd_service:
         name: paxos-load.service
         state: stopped
       changed_when: false
       failed_when: false
 
-    - name: Read what the clients saw
+    - name: Read the test load's results
       ansible.builtin.slurp:
         src: /run/paxos-load.json
-      register: cluster_seen
+      register: cluster_load_result
 
-    - name: Judge
+    - name: Check that no request failed
       ansible.builtin.assert:
         that:
           - cluster_bench.together.answered > 0
           - cluster_bench.together.refused == 0
           - cluster_bench.together.unknown == 0
         success_msg: >-
-          {{ cluster_bench.together.answered }} commands answered, none failed; the longest wait of a client was
+          {{ cluster_bench.together.answered }} commands answered, none failed; the longest client wait was
           {{ cluster_bench.together.longest_gap.ms | round(0) | int }} ms
         fail_msg: >-
-          The clients noticed it: {{ cluster_bench.together.answered }} commands answered,
+          The test load failed: {{ cluster_bench.together.answered }} commands answered,
           {{ cluster_bench.together.refused }} refused, {{ cluster_bench.together.unknown }} with unknown outcome
       vars:
-        cluster_bench: "{{ cluster_seen.content | b64decode | from_json }}"
+        cluster_bench: "{{ cluster_load_result.content | b64decode | from_json }}"
 
-- name: Compare the nodes
+- name: Verify that the replicas are consistent
   ansible.builtin.import_tasks: compare.yml
   when: not ansible_check_mode
