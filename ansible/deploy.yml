@@ -10,6 +10,8 @@
 
 - name: Install and configure
   ansible.builtin.import_playbook: prepare.yml
+  vars:
+    prepare_monitoring: true
 
 - name: Restart nodes whose release or configuration changed, one at a time
   hosts: paxosnodes

@@ -126,29 +126,22 @@
   gather_facts: false
   become: true
   tasks:
-    - name: Look for our rules and targets
-      ansible.builtin.find:
-        paths: [/etc/prometheus/certs, /etc/prometheus/rules, /etc/prometheus/targets]
-        patterns: [ca.crt, prometheus.crt, prometheus.key, paxos-*.yml, paxosnode.yml, machine.yml, alertmanager.yml]
-      register: destroy_watching
+    - name: Remove the node exporter
+      ansible.builtin.include_role:
+        name: node_exporter
+        tasks_from: destroy
+
+    - name: Remove Prometheus and Alertmanager
+      ansible.builtin.include_role:
+        name: prometheus
+        tasks_from: destroy
       when: inventory_hostname in groups['monitoring']
 
-    - name: Remove our files
-      paxos_files:
-        absent: >-
-          {{ destroy_watching.files | map(attribute='path') + ['/etc/systemd/system/grafana-server.service.d/paxos.conf']
-             + [grafana_folder | default('/etc/grafana')] | product(destroy_dashboards) | map('path_join') }}
-      vars:
-        destroy_dashboards: [paxos, provisioning/datasources/paxos.yml, provisioning/dashboards/paxos.yml]
+    - name: Remove Grafana
+      ansible.builtin.include_role:
+        name: grafana
+        tasks_from: destroy
       when: inventory_hostname in groups['monitoring']
-
-    - name: Remove the packages
-      ansible.builtin.apt:
-        name: [prometheus, prometheus-alertmanager, prometheus-node-exporter, grafana]
-        state: absent
-        purge: true
-        autoremove: true
-      when: destroy_packages | default(false) | bool
 
 - name: Remove the certificates
   hosts: all

@@ -29,6 +29,37 @@
         name: cluster
         tasks_from: nodes
 
+# This precedes the first change to any host. deploy.yml enables it; upgrade.yml does not touch monitoring.
+- name: Check for existing monitoring services
+  hosts: all
+  gather_facts: false
+  become: true
+  any_errors_fatal: true
+  tags: [monitoring]
+  tasks:
+    - name: Run the preflight checks for the node exporter
+      ansible.builtin.include_role:
+        name: node_exporter
+        tasks_from: preflight
+      when:
+        - prepare_monitoring | default(false)
+
+    - name: Run the preflight checks for Prometheus and Alertmanager
+      ansible.builtin.include_role:
+        name: prometheus
+        tasks_from: preflight
+      when:
+        - prepare_monitoring | default(false)
+        - inventory_hostname in groups['monitoring']
+
+    - name: Run the preflight checks for Grafana
+      ansible.builtin.include_role:
+        name: grafana
+        tasks_from: preflight
+      when:
+        - prepare_monitoring | default(false)
+        - inventory_hostname in groups['monitoring']
+
 - name: Install the software
   hosts: paxosnodes:clients
   gather_facts: false

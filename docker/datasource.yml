@@ -7,7 +7,6 @@ datasources:
     type: prometheus
     access: proxy
     url: http://prometheus:9090
-    isDefault: true
     editable: false
     jsonData:
       httpMethod: POST

@@ -32,8 +32,8 @@ from prometheus.thresholds import (
     TRIAL_AGE_S,
 )
 
-RUNBOOKS: Final = "docs/runbooks.md"
-"""The page with a section for each alert: a path in this repository. Put the address of a published copy here."""
+RUNBOOKS: Final = "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md"
+"""URL of the page with a section for each alert. The Ansible role replaces it with `prometheus_runbook_url`."""
 
 CLUSTER: Final = "Cluster {{ $labels.cluster }}"
 NODE: Final = "Node {{ $labels.node }} of cluster {{ $labels.cluster }}"

@@ -2,6 +2,7 @@
 
 groups:
   - name: paxos-alerts
+    interval: 1s
     rules:
       - alert: PaxosNoLeader
         expr: |-
@@ -12,7 +13,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} has no leader"
           description: "No node leads, so no command of a client is decided. A failover takes less than a second; this lasts longer."
-          runbook_url: "docs/runbooks.md#paxosnoleader"
+          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosnoleader"
       - alert: PaxosQuorumLost
         expr: |-
           cluster:paxos_up:sum <= cluster:paxos_members:count / 2
@@ -22,7 +23,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} has lost its quorum: {{ $value }} node(s) are up"
           description: "Fewer than a majority of the nodes are up and connected. Clients get no answers until enough nodes are back; nothing that was answered is lost."
-          runbook_url: "docs/runbooks.md#paxosquorumlost"
+          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosquorumlost"
       - alert: PaxosNodeDown
         expr: |-
           node:paxos_up:min == 0
@@ -32,7 +33,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} is down or cut off"
           description: "The node does not answer scrapes, or no other node has a link to it. Clients are served as long as a majority is up, but the cluster can lose fewer further nodes."
-          runbook_url: "docs/runbooks.md#paxosnodedown"
+          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosnodedown"
       - alert: PaxosLeaderFlapping
         expr: |-
           cluster:paxos_leader_changes:increase10m_max > cluster:paxos_members:count + 1
@@ -42,7 +43,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} has changed its leader {{ $value }} times in ten minutes"
           description: "Leadership moves more often than a rolling restart explains. Clients see a pause at each change."
-          runbook_url: "docs/runbooks.md#paxosleaderflapping"
+          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosleaderflapping"
       - alert: PaxosCommitStalled
         expr: |-
           min_over_time(cluster:paxos_proposals_open:sum[10s]) > 0 unless on (cluster) changes(cluster:paxos_decided_slot:max[10s]) > 0
@@ -52,7 +53,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} decides nothing while {{ $value }} command(s) wait"
           description: "Commands of clients wait at the nodes, and no slot has been decided for ten seconds."
-          runbook_url: "docs/runbooks.md#paxoscommitstalled"
+          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxoscommitstalled"
       - alert: PaxosClientLatencyHigh
         expr: |-
           cluster:paxos_client_request_duration_seconds:p99_1m > 0.1
@@ -62,7 +63,7 @@ groups:
         annotations:
           summary: "Clients of cluster {{ $labels.cluster }} wait {{ $value | humanizeDuration }} for an answer (99th percentile)"
           description: "More than one request in a hundred takes longer than 0.1 s at the node that answers it, without the way to the client."
-          runbook_url: "docs/runbooks.md#paxosclientlatencyhigh"
+          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosclientlatencyhigh"
       - alert: PaxosFsyncSlow
         expr: |-
           node:paxos_wal_fsync_duration_seconds:p99_1m > 0.1
@@ -72,7 +73,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} waits {{ $value | humanizeDuration }} for its disk (99th percentile)"
           description: "More than one durable commit in a hundred takes longer than 0.1 s. If the node leads, or if it is needed for the majority, each command waits as long."
-          runbook_url: "docs/runbooks.md#paxosfsyncslow"
+          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosfsyncslow"
       - alert: PaxosReactorBlocked
         expr: |-
           node:paxos_reactor_lag_seconds:p99_1m > 0.1
@@ -82,7 +83,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} runs its timers {{ $value | humanizeDuration }} late (99th percentile)"
           description: "The event loop is more than 0.1 s late. Everything that the node does waits, and late heartbeats make the others suspect it."
-          runbook_url: "docs/runbooks.md#paxosreactorblocked"
+          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosreactorblocked"
       - alert: PaxosReplicaLagging
         expr: |-
           node:paxos_applied_slot:lag > 50000
@@ -92,7 +93,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} is {{ $value }} slots behind"
           description: "The node is up, but more than 50000 slots behind the furthest one and does not catch up. It cannot take over quickly, and it needs the others' snapshot soon."
-          runbook_url: "docs/runbooks.md#paxosreplicalagging"
+          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosreplicalagging"
       - alert: PaxosStateDiverged
         expr: |-
           max by (cluster, node) (paxos_state_hash_mismatches_total) > 0
@@ -102,7 +103,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} has another state than a peer"
           description: "After the same slot, two nodes had different states. The guarantees are broken: answers depend on who gives them. The alert stays until the node is restarted."
-          runbook_url: "docs/runbooks.md#paxosstatediverged"
+          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosstatediverged"
       - alert: PaxosDiskNearlyFull
         expr: |-
           max by (cluster, node) (paxos_disk_free_bytes) < 1073741824
@@ -112,7 +113,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} has {{ $value | humanize1024 }}B left for its log"
           description: "When the disk is full the node stops voting; when a majority's disks are, clients are refused."
-          runbook_url: "docs/runbooks.md#paxosdisknearlyfull"
+          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosdisknearlyfull"
       - alert: PaxosCertificateExpiring
         expr: |-
           max by (cluster, node) (paxos_certificate_end_timestamp_seconds > 0) - time() < 2592000
@@ -122,7 +123,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} has a certificate that ends in {{ $value | humanizeDuration }}"
           description: "For 30 days more the node is still believed. Then neither nodes nor clients talk to it. The certificates of users end at about the same time, and are not accepted for a day longer."
-          runbook_url: "docs/runbooks.md#paxoscertificateexpiring"
+          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxoscertificateexpiring"
       - alert: PaxosBackupOld
         expr: |-
           time() - max by (cluster) (last_over_time(paxos_backup_timestamp_seconds[30d])) > 172800
@@ -132,7 +133,7 @@ groups:
         annotations:
           summary: "The newest backup of cluster {{ $labels.cluster }} is {{ $value | humanizeDuration }} old"
           description: "The timer that backs the cluster up does not succeed any more, or its machine is away. Needs node-exporter on that machine."
-          runbook_url: "docs/runbooks.md#paxosbackupold"
+          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosbackupold"
       - alert: PaxosBackupUntried
         expr: |-
           time() - max by (cluster) (last_over_time(paxos_backup_tried_timestamp_seconds[30d])) > 691200
@@ -142,7 +143,7 @@ groups:
         annotations:
           summary: "No backup of cluster {{ $labels.cluster }} could be restored for {{ $value | humanizeDuration }}"
           description: "Each week the newest backup is restored as a second cluster, on the machine that makes them. That does not succeed any more. Needs node-exporter on that machine."
-          runbook_url: "docs/runbooks.md#paxosbackupuntried"
+          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosbackupuntried"
       - alert: PaxosClockSkew
         expr: |-
           abs(
@@ -156,7 +157,7 @@ groups:
         annotations:
           summary: "The clock of node {{ $labels.node }} of cluster {{ $labels.cluster }} is off by {{ $value | humanizeDuration }}"
           description: "The machine's clock differs from the median of its cluster. No guarantee depends on it, but times in logs, reports and annotations cannot be compared. Needs node-exporter on the machines."
-          runbook_url: "docs/runbooks.md#paxosclockskew"
+          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosclockskew"
       - alert: PaxosMetricsMissing
         expr: |-
           max by (cluster, node) (label_replace(max by (cluster, peer) (paxos_peer_up), "node", "$1", "peer", "(.+)")) unless on (cluster, node) up{job="paxosnode"}
@@ -170,4 +171,4 @@ groups:
         annotations:
           summary: "{{ if $labels.node }}Node {{ $labels.node }} of cluster {{ $labels.cluster }} is not watched{{ else }}No node is watched{{ end }}"
           description: "A member of the cluster is no target of Prometheus, or a target shows no metrics of a node: other alerts cannot see it."
-          runbook_url: "docs/runbooks.md#paxosmetricsmissing"
+          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosmetricsmissing"

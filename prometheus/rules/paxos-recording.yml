@@ -2,6 +2,7 @@
 
 groups:
   - name: paxos-recording
+    interval: 1s
     rules:
       # 1 if the node answers scrapes and some other node has a link to it, else 0.
       - record: node:paxos_up:min

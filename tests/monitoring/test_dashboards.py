@@ -185,7 +185,7 @@ def test_the_dashboards_are_provisioned_from_files() -> None:
     (provider,) = provisioning("dashboards")["providers"]
     assert provider["type"] == "file"
     assert provider["allowUiUpdates"] is False
-    assert provider["disableDeletion"] is True
+    assert provider["disableDeletion"] is False, "Grafana must drop a dashboard whose file was removed"
     assert provider["options"]["foldersFromFilesStructure"] is True
     assert "folder" not in provider
 

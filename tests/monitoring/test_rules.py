@@ -87,7 +87,8 @@ def test_alert_keeps_to_the_conventions(alert: Alert) -> None:
 
 
 def test_each_alert_leads_to_its_section_of_the_runbooks() -> None:
-    text = (ROOT / RUNBOOKS).read_text(encoding="utf-8")
+    assert re.fullmatch(r"https://.+/docs/runbooks\.md", RUNBOOKS), "a relative link is useless in a notification"
+    text = (ROOT / "docs/runbooks.md").read_text(encoding="utf-8")
     sections = re.findall(r"^## (\w+)\n\n\*\*Clients:\*\* ", text, re.MULTILINE)
     assert {f"{RUNBOOKS}#{name.lower()}" for name in sections} == {runbook_url(alert, RUNBOOKS) for alert in ALERTS}
 

@@ -10,6 +10,7 @@ import json
 import os
 import platform
 import re
+import shlex
 import shutil
 import socket
 import ssl
@@ -26,6 +27,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from grafana_repository import serve_repository
 from paxos_twisted_client import connect
 from test_inventory_checks import load
 from virtual import host, image, machine, network
@@ -143,7 +145,8 @@ def versions(run: Run, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ver
 
 
 def playbook(name: str, *words: str) -> tuple[str, ...]:
-    return ("ansible-playbook", "-i", "inventories/virtual", f"{name}.yml", *words)
+    offline = ("-e", "grafana_repo=http://127.0.0.1:1")  # Behave the same with and without internet access.
+    return ("ansible-playbook", "-i", "inventories/virtual", f"{name}.yml", *offline, *words)
 
 
 def recap(output: str) -> dict[str, dict[str, int]]:
@@ -206,43 +209,107 @@ def test_deploy_serves_and_a_second_run_changes_nothing(run: Run) -> None:
     assert all(row["failed"] == 0 and row["changed"] > 0 for row in checked.values())
     first = run(*playbook("deploy"))
     assert "all nodes agree" in first
+    assert "Skipping Grafana: monitor cannot download" in first
     second = recap(run(*playbook("deploy")))
     assert {name: row["changed"] for name, row in second.items()} == dict.fromkeys(second, 0)
 
 
-GRAFANA = """\
-#!/usr/bin/python3
-import glob, json, os, wsgiref.simple_server
-
-def answer(request, begin):
-    begin("200 OK", [("Content-Type", "application/json")])
-    return [json.dumps(glob.glob("/etc/grafana/paxos/**/*.json", recursive=True)).encode()]
-
-wsgiref.simple_server.make_server("", int(os.environ["GF_SERVER_HTTP_PORT"]), answer).serve_forever()
-"""
-"""Grafana cannot be downloaded here. This stands in: it lists its dashboards, on the port that its settings name."""
+def run_on_monitor(run: Run, script: str) -> str:
+    """Run a shell script as root on the monitoring host and return its output."""
+    return run("./paxoslab", "ssh", "monitor", f"sudo sh -ec {shlex.quote(script)}")
 
 
-def test_grafana_is_installed_and_started_with_our_settings(run: Run, tmp_path: Path) -> None:
-    files = {
-        "DEBIAN/control": "Package: grafana\nVersion: 12\nArchitecture: all\nMaintainer: nobody\nDescription: none\n",
-        "lib/systemd/system/grafana-server.service": "[Service]\nExecStart=/usr/sbin/grafana-server\n",
-        "usr/sbin/grafana-server": GRAFANA,
+def run_roles(run: Run, directory: Path, roles: str, *options: str, entry: str = "main", code: int = 0) -> str:
+    """Run the space-separated `roles` on the monitoring host, from a playbook outside the repository."""
+    tasks = [{"include_role": {"name": role, "tasks_from": entry}} for role in roles.split()]
+    (directory / "roles.yml").write_text(json.dumps([{"hosts": "monitoring", "become": True, "tasks": tasks}]))
+    paths = json.dumps({"cluster_certs": str(SECRETS), "cluster_source": str(ANSIBLE.parent)})
+    return run(*playbook(str(directory / "roles"), "-e", paths, *options), code=code)
+
+
+def test_grafana_never_keeps_its_default_password(run: Run, tmp_path: Path) -> None:
+    run_on_monitor(run, "touch /etc/grafana/paxos/dropped.json")
+    with serve_repository(tmp_path, SUBNET.replace(".0/24", ".254")) as url:
+        settings = f"grafana_install_method=repo grafana_repo={url}"
+        output = run_roles(run, tmp_path, "grafana", "-e", settings, "--diff", "-vvv")
+    run_on_monitor(run, "rm /etc/apt/sources.list.d/paxos-grafana.sources; test ! -e /etc/grafana/paxos/dropped.json")
+    password_file = SECRETS / "grafana-admin-password"
+    password = password_file.read_text().strip()
+    assert password_file.stat().st_mode & 0o777 == 0o600
+    assert run_on_monitor(run, "cat /var/lib/grafana/first-password") == password
+    assert f"grafana_url: http://{SUBNET.replace('.0/24', '.100')}:3000" in output
+
+    run_on_monitor(run, "printf admin > /var/lib/grafana/grafana.db")  # The state that earlier releases left.
+    settings = f"grafana_install_method=file grafana_package_file={tmp_path / 'grafana.deb'}"
+    output += run_roles(run, tmp_path, "grafana", "-e", settings, "--diff", "-vvv")
+    assert run_on_monitor(run, "cat /var/lib/grafana/grafana.db") == password
+    output += run_on_monitor(run, "systemctl show grafana-server; journalctl --no-pager")
+    assert password not in output
+    assert base64.b64encode(f"admin:{password}".encode()).decode() not in output
+
+
+def test_monitoring_exposes_no_unauthenticated_write_api(run: Run) -> None:
+    address = SUBNET.replace(".0/24", ".100")
+    listeners = set(re.findall(r"\S+:(?:3000|909\d|9100)\b", run_on_monitor(run, "ss -lntu")))
+    assert listeners - {"*:9090", "0.0.0.0:9090"} == {f"{address}:3000", f"{address}:9100", "127.0.0.1:9093"}
+    request = urllib.request.Request(f"http://{address}:9090/api/v1/status/flags", headers={"Origin": "http://a.test"})
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=30) as response:
+        assert "Access-Control-Allow-Origin" not in response.headers
+        flags = json.load(response)["data"]
+    assert {flags[f"web.enable-{api}"] for api in ("admin-api", "lifecycle", "remote-write-receiver")} == {"false"}
+
+
+def test_prometheus_settings_are_applied_without_printing_secrets(run: Run, tmp_path: Path) -> None:
+    login = {"basic_auth": {"username": "ann", "password": "not-for-the-log"}}
+    receiver = {"name": "hook", "webhook_configs": [{"url": "http://127.0.0.1:1", "http_config": login}]}
+    (tmp_path / "alerts.yml").write_text(json.dumps({"route": {"receiver": "hook"}, "receivers": [receiver]}))
+    job = {"job_name": "shop", "static_configs": [{"targets": ["127.0.0.1:1"]}], **login}
+    settings = {
+        "prometheus_extra_scrape_configs": [job],
+        "prometheus_alertmanager_config": str(tmp_path / "alerts.yml"),
+        "prometheus_runbook_url": "https://wiki.test/runbooks",
     }
-    for name, text in files.items():
-        (tmp_path / "grafana" / name).parent.mkdir(0o755, parents=True)
-        (tmp_path / "grafana" / name).write_text(text)
-    (tmp_path / "grafana/usr/sbin/grafana-server").chmod(0o755)
-    run("dpkg-deb", "--build", str(tmp_path / "grafana"))
-    run("./paxoslab", "ssh", "monitor", "sudo touch /etc/grafana/paxos/dropped.json")
-    how = f"grafana_install_method=file grafana_package_file={tmp_path / 'grafana.deb'}"
-    assert "Check that it has our dashboards" in run(*playbook("deploy", "--tags", "grafana", "-e", how))
-    assert "dropped.json" not in run("./paxoslab", "ssh", "monitor", "sudo ls /etc/grafana/paxos")
+    (tmp_path / "settings.json").write_text(json.dumps(settings))
+    run_on_monitor(run, "echo >> /etc/prometheus/certs/prometheus.key")
+    output = run_roles(run, tmp_path, "prometheus", "-e", f"@{tmp_path / 'settings.json'}", "--diff", "-vvv")
+    assert "not-for-the-log" not in output
+    assert "PRIVATE KEY" not in output
+    assert "runbook_url: https://wiki.test/runbooks#paxosnoleader" in output  # From the server's /api/v1/rules.
+    modes = run_on_monitor(run, "grep -rl not-for-the-log /etc/prometheus | xargs stat -c %a")
+    assert modes.split() == ["640", "640"]
+
+
+def test_existing_monitoring_services_are_left_unchanged(run: Run, tmp_path: Path) -> None:
+    """Without their marker comments, the deployed services look as if someone else had installed them."""
+    markers = "/etc/default/prometheus /etc/default/prometheus-*er /etc/systemd/system/grafana-server.service.d/*"
+    snapshot = (
+        f"find {markers} /etc/prometheus -name paxos -prune -o -type f -exec md5sum {{}} + | sort;"
+        "systemctl show -p MainPID prometheus prometheus-alertmanager prometheus-node-exporter grafana-server"
+    )
+    roles = "node_exporter prometheus grafana"
+    run_on_monitor(run, f"cp /etc/systemd/system/paxos-targets.service /root; sed -i '1i# Not ours.' {markers}")
+    before = run_on_monitor(run, snapshot)
+    try:
+        output = run(*playbook("deploy"), code=2)
+        assert "node_exporter_install_method=existing" in output
+        assert "paxosnode :" not in output
+        for role in "prometheus", "grafana":
+            assert f"{role}_install_method=existing" in run_roles(run, tmp_path, role, code=2)
+        run_roles(run, tmp_path, roles, "-e", "destroy_packages=yes", entry="destroy")
+        run_roles(run, tmp_path, roles, *(f"-e{role}_install_method=existing" for role in roles.split()))
+        assert "2 rule files found" in run_on_monitor(run, "promtool check config /etc/prometheus/paxos/snippet.yml")
+        assert run_on_monitor(run, snapshot) == before
+    finally:
+        run_on_monitor(
+            run,
+            f"sed -i 1d {markers}; mv /root/paxos-targets.service /etc/systemd/system;"
+            "systemctl daemon-reload; systemctl restart paxos-targets",
+        )
 
 
 def test_playbooks_can_look_without_touching(run: Run) -> None:
     before = processes(run)
-    verify = ("deploy", "--tags", "verify", "-e", "grafana_install_method=existing")
+    verify = ("deploy", "--tags", "verify")
     looks = [verify, ("rolling_restart", "--check"), ("backup", "--check")]
     with ThreadPoolExecutor() as threads:
         verified, *_ = threads.map(lambda words: run(*playbook(*words)), looks)

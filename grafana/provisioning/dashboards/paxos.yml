@@ -1,11 +1,11 @@
-# Goes to /etc/grafana/provisioning/dashboards; grafana/dashboards goes to the path below. Its folders become folders.
+# Install in /etc/grafana/provisioning/dashboards, and copy grafana/dashboards to the path below.
 apiVersion: 1
 
 providers:
   - name: paxos
     type: file
-    allowUiUpdates: false # what is shown is what is in git
-    disableDeletion: true
+    allowUiUpdates: false # The repository is the source of truth.
+    disableDeletion: false
     updateIntervalSeconds: 30
     options:
       path: /var/lib/grafana/dashboards

@@ -1,4 +1,4 @@
-# Goes to /etc/grafana/provisioning/datasources. Every panel names the uid: it never changes.
+# Install in /etc/grafana/provisioning/datasources. Do not change the UID: every panel refers to it.
 apiVersion: 1
 
 datasources:
@@ -7,8 +7,7 @@ datasources:
     type: prometheus
     access: proxy
     url: http://127.0.0.1:9090 # Prometheus runs on the same machine
-    isDefault: true
     editable: false
     jsonData:
       httpMethod: POST
-      timeInterval: 1s # the scrape interval; $__rate_interval is four of it
+      timeInterval: 1s # the scrape interval; $__rate_interval is four times as long

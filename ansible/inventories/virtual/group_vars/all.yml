@@ -6,8 +6,8 @@ cluster_load: true
 # Two labs on one machine are two clusters.
 cluster_certs: "{{ playbook_dir }}/.secrets/virtual-{{ lab_network }}"
 
-# Grafana can be downloaded neither from Debian nor here; its provisioning files are put in place nevertheless.
-grafana_install_method: none
+# Install Grafana if the monitor can download it. Otherwise, print a notice and continue without it.
+grafana_install_method: auto
 
 # How failover_test.yml cuts the power of a machine, and switches it on again.
 crash_test_power_cut: "{{ lab_command + ['power-cut', '{}'] }}"

@@ -1,40 +1,42 @@
 ---
 argument_specs:
   main:
-    short_description: Grafana with the data source and the dashboards of this repository.
-    description:
-      - Everything is provisioned from files, so that nothing needs a click or a password and all survives a reinstallation.
+    short_description: Install Grafana and provision the cluster's data source and dashboards.
     options:
       grafana_install_method:
         type: str
-        choices: [repo, file, existing, none]
-        description: >-
-          repo installs from the vendor's package repository; file from grafana_package_file on the controller; existing uses the
-          Grafana that is on the host; none only puts the provisioning files in place.
+        choices: [repo, auto, file, existing, none]
+        description: How to install Grafana. The role's README describes each method.
       grafana_package_file:
         type: str
-        description: A .deb on the controller, for the method file.
+        description: Path of a .deb on the controller, for the file method.
       grafana_version:
         type: str
-        description: Version to install from the repository; apt's wildcards are allowed.
+        description: Version to install from the repository. Wildcards are allowed.
       grafana_repo:
         type: str
-        description: The vendor's package repository, or a mirror of it.
+        description: URL of Grafana's apt repository or a mirror.
       grafana_repo_key:
         type: str
-        description: Its signing key.
+        description: URL of the repository's signing key.
+      grafana_listen_address:
+        type: str
+        description: IP address to listen on.
       grafana_port:
         type: int
-        description: Where it listens.
-      grafana_folder:
+        description: Port of Grafana.
+      grafana_admin_password_file:
         type: path
-        description: Its configuration folder.
-      grafana_prometheus_url:
-        type: str
-        description: Where it finds Prometheus.
-      grafana_dashboards:
-        type: path
-        description: Folder on the controller with the dashboards; each folder in it becomes a folder in Grafana.
+        description: File on the controller that holds the admin password. It is generated if missing.
       grafana_anonymous:
         type: bool
-        description: Let everybody who can reach it look at the dashboards (not change them).
+        description: Whether visitors can view dashboards and query metrics without logging in.
+      grafana_folder:
+        type: path
+        description: Grafana's configuration directory.
+      grafana_prometheus_url:
+        type: str
+        description: URL at which Grafana reaches Prometheus.
+      grafana_dashboards:
+        type: path
+        description: Directory of dashboards on the controller. Subdirectories become Grafana folders.

@@ -2,7 +2,7 @@
 galaxy_info:
   role_name: grafana
   author: Paxos-Twisted
-  description: Grafana with the data source and the dashboards of this repository
+  description: Install Grafana and provision the cluster's data source and dashboards
   license: Apache-2.0
   min_ansible_version: "2.19"
   platforms:

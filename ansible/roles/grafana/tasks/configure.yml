@@ -1,35 +1,52 @@
 ---
-- name: List our dashboards
+- name: List the dashboards on the controller
   ansible.builtin.find:
     paths: "{{ grafana_dashboards }}"
     patterns: "*.json"
     recurse: true
-  register: grafana_ours
+  register: grafana_source_dashboards
+  failed_when: grafana_source_dashboards.matched == 0
   become: false
   delegate_to: localhost
   tags: [verify]
 
-- name: Configure
-  when: not ansible_check_mode or grafana_server.stat.exists
-  block:
-    # Grafana reads changed dashboards by itself.
-    - name: Write the data source and the dashboards
-      ansible.builtin.import_role:
-        name: cluster
-        tasks_from: files
-      vars:
-        cluster_files: "{{ (grafana_settings + grafana_names | copies(grafana_dashboards, grafana_folder ~ '/paxos')) | with_folders }}"
+# The symbolic mode leaves the permissions of an existing server's directories as they are.
+- name: Create the provisioning directories
+  ansible.builtin.file:
+    path: "{{ item }}"
+    state: directory
+    mode: "{{ 'u+rx' if grafana_state.foreign_installation else '0755' }}"
+  loop: "{{ grafana_provisioning_files.values() | map('dirname') }}"
 
-    - name: Look for other dashboards
-      ansible.builtin.find:
-        paths: "{{ grafana_folder }}/paxos"
-        patterns: "*.json"
-        recurse: true
-      register: grafana_found
+# Grafana polls this directory, so changed dashboards need no restart.
+- name: Copy the dashboards
+  ansible.builtin.import_role:
+    name: cluster
+    tasks_from: files
+  vars:
+    cluster_files: "{{ grafana_dashboard_names | copies(grafana_dashboards, grafana_folder ~ '/paxos') | with_folders }}"
 
-    - name: Remove dashboards that are no more
-      ansible.builtin.file:
-        path: "{{ grafana_folder }}/paxos/{{ item }}"
-        state: absent
-      loop: >-
-        {{ grafana_found.files | map(attribute='path') | map('relpath', grafana_folder ~ '/paxos') | difference(grafana_names) }}
+- name: Write the provisioning files
+  ansible.builtin.template:
+    src: "{{ item }}.yml.j2"
+    dest: "{{ grafana_provisioning_files[item] }}"
+    owner: root
+    group: root
+    mode: "0644"
+  loop: "{{ grafana_provisioning_files | list }}"
+  notify: Restart Grafana
+
+- name: List the deployed dashboards
+  ansible.builtin.find:
+    paths: "{{ grafana_folder }}/paxos"
+    patterns: "*.json"
+    recurse: true
+  register: grafana_deployed_dashboards
+
+- name: Remove obsolete dashboards
+  ansible.builtin.file:
+    path: "{{ grafana_folder }}/paxos/{{ item }}"
+    state: absent
+  loop: >-
+    {{ grafana_deployed_dashboards.files | map(attribute='path') | map('relpath', grafana_folder ~ '/paxos')
+       | difference(grafana_dashboard_names) }}

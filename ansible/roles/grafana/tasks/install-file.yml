@@ -1,5 +1,5 @@
 ---
-- name: Copy the package
+- name: Copy the Grafana package
   ansible.builtin.copy:
     src: "{{ grafana_package_file }}"
     dest: /var/cache/apt/archives/{{ grafana_package_file | basename }}
@@ -7,8 +7,14 @@
     group: root
     mode: "0644"
 
-- name: Install Grafana
+- name: Update the apt cache for Grafana's dependencies
+  ansible.builtin.apt:
+    update_cache: true
+    cache_valid_time: 86400
+  when: not grafana_state.installed
+
+- name: Install the Grafana package
   ansible.builtin.apt:
     deb: /var/cache/apt/archives/{{ grafana_package_file | basename }}
     install_recommends: false
-  when: not ansible_check_mode
+  notify: Restart Grafana

@@ -1,28 +1,33 @@
 ---
-- name: Make the folder of keys
-  ansible.builtin.file:
-    path: /etc/apt/keyrings
-    state: directory
-    owner: root
-    group: root
-    mode: "0755"
+# The host may already use the repository for Loki or Alloy. A second entry with another key file would break apt.
+- name: Find existing entries for the Grafana repository
+  ansible.builtin.find:
+    paths: [/etc/apt, /etc/apt/sources.list.d]
+    patterns: ["*.list", "*.sources"]
+    excludes: [paxos-grafana.sources]
+    contains: "[^#]*{{ grafana_repo | regex_escape }}"
+  register: grafana_other_sources
 
-- name: Get the repository's key
-  ansible.builtin.get_url:
-    url: "{{ grafana_repo_key }}"
-    dest: /etc/apt/keyrings/grafana.asc
-    owner: root
-    group: root
-    mode: "0644"
+- name: Configure the Grafana repository
+  when: grafana_other_sources.matched == 0
+  block:
+    - name: Install the repository's prerequisites
+      ansible.builtin.apt:
+        name: [ca-certificates, python3-debian]
+        install_recommends: false
+        update_cache: "{{ not grafana_state.installed }}"
 
-- name: Add the repository
-  ansible.builtin.apt_repository:
-    repo: deb [signed-by=/etc/apt/keyrings/grafana.asc] {{ grafana_repo }} stable main
-    filename: grafana
-  when: not ansible_check_mode or grafana_server.stat.exists
+    - name: Add the Grafana repository
+      ansible.builtin.deb822_repository:
+        name: paxos-grafana
+        uris: "{{ grafana_repo }}"
+        suites: stable
+        components: main
+        signed_by: "{{ grafana_repo_key }}"
 
-- name: Install Grafana
+- name: Install the Grafana package
   ansible.builtin.apt:
     name: grafana={{ grafana_version }}
     install_recommends: false
-  when: not ansible_check_mode or grafana_server.stat.exists
+    update_cache: true
+  notify: Restart Grafana

@@ -1,24 +1,54 @@
 ---
-- name: Preflight
-  ansible.builtin.import_tasks: preflight.yml
+- name: Run the preflight checks
+  ansible.builtin.include_tasks:
+    file: preflight.yml
+    apply:
+      tags: [verify]
+  when: grafana_state is not defined
+  tags: [verify]
 
-- name: Refresh apt's lists
-  ansible.builtin.apt:
-    update_cache: true
-    cache_valid_time: 86400
-  changed_when: false
-  when: grafana_install_method == 'repo' or grafana_install_method == 'file' and not grafana_server.stat.exists
+- name: Report that Grafana is unavailable
+  ansible.builtin.debug:
+    msg: >-
+      Skipping Grafana: {{ inventory_hostname }} cannot download {{ grafana_repo_key }} ({{ grafana_download_error }}).
+      Prometheus is not affected. To add Grafana, deploy again with internet access,
+      or with -e grafana_install_method=file -e grafana_package_file=PATH.
+  when: grafana_download_failed
 
-- name: Install
-  ansible.builtin.include_tasks: install-{{ grafana_install_method }}.yml
-  when: grafana_install_method in ['repo', 'file']
+# This precedes the installation so that Grafana never starts with its default password or listen address.
+- name: Write the server settings
+  ansible.builtin.import_tasks: settings.yml
+  when: grafana_is_managed
 
-- name: Configure
+- name: Install Grafana
+  ansible.builtin.include_tasks:
+    file: install-{{ 'file' if grafana_install_method == 'file' else 'repo' }}.yml
+  # With auto, a host that already has Grafana needs no internet access.
+  when: grafana_has_service and not (grafana_install_method == 'auto' and grafana_state.installed)
+
+- name: Provision the data source and dashboards
   ansible.builtin.import_tasks: configure.yml
 
-- name: Service
-  ansible.builtin.import_tasks: service.yml
+- name: Hand over to the owner of an existing server
+  ansible.builtin.import_tasks: existing.yml
+  when: grafana_install_method == 'existing'
 
-- name: Verify
+- name: Apply pending restarts
+  ansible.builtin.meta: flush_handlers
+
+- name: Start Grafana
+  ansible.builtin.import_tasks: service.yml
+  when: grafana_has_service
+
+- name: Verify Grafana
   ansible.builtin.import_tasks: verify.yml
+  when: grafana_has_service
+  tags: [verify]
+
+- name: Record the Grafana URL and password file
+  ansible.builtin.set_fact:
+    grafana_url: "{{ 'http://' ~ grafana_host | place(grafana_port) if grafana_is_managed or grafana_install_method == 'existing' else '' }}"
+    grafana_admin_password_file: "{{ grafana_admin_password_file if grafana_is_managed else '' }}"
+  vars:
+    grafana_host: "{{ ansible_host | default(inventory_hostname) if grafana_listens_everywhere else grafana_listen_address }}"
   tags: [verify]

@@ -1,17 +1,50 @@
 ---
-- name: Look for Grafana
-  ansible.builtin.stat:
-    path: /usr/sbin/grafana-server
-  register: grafana_server
-  tags: [verify]
+- name: Inspect the host
+  ansible.builtin.import_tasks: inspect.yml
 
-- name: Check how Grafana is to be installed
-  ansible.builtin.assert:
-    that:
-      - grafana_install_method != 'file' or grafana_package_file is file
-      - grafana_install_method != 'existing' or grafana_server.stat.exists
-    quiet: true
-    fail_msg: >-
-      {{ 'grafana_package_file is ' ~ (grafana_package_file | default('empty', true)) ~ ', and there is no such file on the controller; download
-      the .deb from grafana.com and name it' if grafana_install_method == 'file'
-      else 'grafana_install_method is existing, but there is no Grafana on ' ~ inventory_hostname ~ '; choose repo, file or none' }}
+- name: Refuse to reconfigure an existing Grafana
+  ansible.builtin.fail:
+    msg: >-
+      {{ inventory_hostname }} has a Grafana that this role did not install
+      (found {{ grafana_state.foreign_installation | join(', ') }}). It was not changed.
+      Set grafana_install_method=existing to add only the cluster's data source and dashboards.
+  when: grafana_may_install and grafana_state.foreign_installation | length > 0
+
+- name: Refuse to overwrite existing provisioning files
+  ansible.builtin.fail:
+    msg: This role did not write {{ grafana_state.foreign_files | join(' and ') }}. Rename or remove each file, then try again.
+  when: grafana_state.foreign_files | length > 0
+
+- name: Check that the existing Grafana is present
+  ansible.builtin.fail:
+    msg: grafana_install_method is existing, but {{ inventory_hostname }} has no Grafana. Use repo, file or none.
+  when: grafana_install_method == 'existing' and not grafana_state.managed and grafana_state.foreign_installation | length == 0
+
+- name: Check that the package file exists
+  ansible.builtin.fail:
+    msg: grafana_package_file is "{{ grafana_package_file }}", which is not a file on the controller. Download the .deb from grafana.com.
+  when: grafana_install_method == 'file' and grafana_package_file is not file
+
+# Grafana ignores an empty setting and falls back to its default password.
+- name: Check the length of the admin password
+  ansible.builtin.fail:
+    msg: The password in {{ grafana_admin_password_file }} must have at least 12 characters. Delete the file to generate one.
+  when: grafana_may_install and grafana_admin_password_file is file and grafana_admin_password | length < 12
+
+- name: Check whether Grafana can be downloaded
+  ansible.builtin.uri:
+    url: "{{ grafana_repo_key }}"
+    timeout: 5
+  environment:
+    RES_OPTIONS: timeout:2 attempts:1 # The module's timeout does not cover DNS.
+  register: grafana_probe
+  check_mode: false
+  failed_when: false
+  when: grafana_install_method in ['auto', 'repo'] and not grafana_state.installed
+
+- name: Require a reachable Grafana repository
+  ansible.builtin.fail:
+    msg: >-
+      {{ inventory_hostname }} cannot download {{ grafana_repo_key }} ({{ grafana_download_error }}).
+      Set grafana_repo to a mirror, or set grafana_install_method to file or none.
+  when: grafana_install_method == 'repo' and grafana_download_failed

@@ -1,31 +1,39 @@
 ---
-- name: Let it know its settings
-  ansible.builtin.import_role:
-    name: cluster
-    tasks_from: files
-  vars:
-    cluster_files:
-      - path: /etc/systemd/system/grafana-server.service.d
-      - path: /etc/systemd/system/grafana-server.service.d/paxos.conf
-        content: |
-          # Written by ansible/deploy.yml.
-          [Service]
-          Environment=GF_SERVER_HTTP_PORT={{ grafana_port }}
-          Environment=GF_AUTH_ANONYMOUS_ENABLED={{ grafana_anonymous | bool | lower }}
-          Environment=GF_AUTH_ANONYMOUS_ORG_ROLE=Viewer
-          Environment=GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH={{ grafana_folder }}/paxos/Paxos/overview.json
-          Environment=GF_DASHBOARDS_MIN_REFRESH_INTERVAL=1s
-          Environment=GF_ANALYTICS_REPORTING_ENABLED=false
-          Environment=GF_ANALYTICS_CHECK_FOR_UPDATES=false
-        notify: Restart Grafana
-  when: grafana_has_service
-
-- name: Restart Grafana if that has changed
-  ansible.builtin.meta: flush_handlers
-
-- name: Start Grafana, and at every boot
+- name: Enable and start Grafana
   ansible.builtin.systemd_service:
     name: grafana-server.service
     enabled: true
     state: started
-  when: grafana_has_service
+
+- name: Wait for Grafana to become healthy
+  ansible.builtin.uri:
+    url: "{{ grafana_api_url }}/health"
+    use_proxy: false
+  register: grafana_health
+  until: grafana_health is succeeded
+  retries: 90
+  delay: 2
+
+- name: Check whether Grafana accepts the admin password
+  ansible.builtin.uri:
+    url: "{{ grafana_api_url }}/admin/stats"
+    url_username: admin
+    url_password: "{{ grafana_admin_password }}"
+    force_basic_auth: true
+    use_proxy: false
+    status_code: [200, 401, 403]
+  register: grafana_login
+
+# Grafana reads GF_SECURITY_ADMIN_PASSWORD only when it creates its database. An older database may still have admin/admin.
+- name: Reset the Grafana admin password
+  ansible.builtin.command:
+    cmd: >-
+      runuser -u grafana -- /usr/share/grafana/bin/grafana cli
+      --homepath /usr/share/grafana --config {{ grafana_folder | quote }}/grafana.ini
+      --configOverrides "cfg:default.paths.data=/var/lib/grafana cfg:default.paths.logs=/var/log/grafana"
+      admin reset-admin-password --password-from-stdin
+    chdir: /usr/share/grafana
+    stdin: "{{ grafana_admin_password }}"
+  when: grafana_login.status != 200
+  changed_when: true
+  no_log: true

@@ -1,23 +1,26 @@
 ---
-- name: Verify
-  when:
-    - grafana_has_service
-    - not ansible_check_mode
+# The uri module masks url_password in its output.
+- name: Query the Grafana API as admin
+  module_defaults:
+    ansible.builtin.uri:
+      url_username: admin
+      url_password: "{{ grafana_admin_password if grafana_has_service else '' }}"
+      force_basic_auth: true
+      use_proxy: false
   block:
-    - name: Wait until Grafana answers
+    # A rejected password is not retried, because Grafana locks the account after five failures.
+    - name: Check that the data source reaches Prometheus
       ansible.builtin.uri:
-        url: http://127.0.0.1:{{ grafana_port }}/api/health
-      register: grafana_health
-      until: grafana_health is succeeded
-      retries: 60
-      delay: 1
+        url: "{{ grafana_api_url }}/datasources/uid/paxos-prometheus/health"
+      register: grafana_datasource
+      until: grafana_datasource.status in [200, 401]
+      retries: 15
+      delay: 2
 
-    - name: Check that it has our dashboards
+    - name: Check that every dashboard is loaded
       ansible.builtin.uri:
-        url: http://127.0.0.1:{{ grafana_port }}/api/search?type=dash-db
-        return_content: true
+        url: "{{ grafana_api_url }}/search?type=dash-db"
       register: grafana_search
-      until: grafana_search.json | default([]) | length >= grafana_names | length
+      until: grafana_search.status == 200 and grafana_dashboard_uids is subset(grafana_search.json | map(attribute='uid'))
       retries: 30
-      delay: 1
-      when: grafana_anonymous | bool
+      delay: 2

@@ -1,5 +1,5 @@
 ---
-- name: Restart node-exporter
+- name: Restart the node exporter
   ansible.builtin.systemd_service:
     name: prometheus-node-exporter.service
     state: restarted

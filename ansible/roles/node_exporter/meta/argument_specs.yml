@@ -1,11 +1,18 @@
 ---
 argument_specs:
   main:
-    short_description: Tells Prometheus how the machine is.
+    short_description: Install the Prometheus node exporter.
     options:
       node_exporter_enabled:
         type: bool
-        description: Install node-exporter on this machine, from its Debian package.
+        description: Whether this host has a node exporter for Prometheus to scrape.
+      node_exporter_install_method:
+        type: str
+        choices: [package, existing]
+        description: Whether to install the distribution's package, or to scrape an existing exporter without changing it.
+      node_exporter_listen_address:
+        type: str
+        description: Address to listen on. Prometheus always connects to the inventory address.
       node_exporter_port:
         type: int
-        description: Where it listens.
+        description: Port of the node exporter.

@@ -2,7 +2,7 @@
 galaxy_info:
   role_name: node_exporter
   author: Paxos-Twisted
-  description: Tells Prometheus how the machine is
+  description: Install the Prometheus node exporter
   license: Apache-2.0
   min_ansible_version: "2.19"
   platforms:

@@ -9,7 +9,7 @@
   ansible.builtin.systemd_service:
     name: prometheus.service
     state: reloaded
-  when: not ansible_check_mode
+  when: prometheus_is_managed and not ansible_check_mode
 
 - name: Restart Alertmanager
   ansible.builtin.systemd_service:

@@ -1,20 +1,45 @@
 ---
 argument_specs:
   main:
-    short_description: Prometheus and Alertmanager for the cluster.
+    short_description: Install Prometheus and Alertmanager, or add rules and targets to an existing server.
     options:
+      prometheus_install_method:
+        type: str
+        choices: [package, existing]
+        description: Whether to install the distribution's packages, or only to add files for an existing server.
+      prometheus_listen_address:
+        type: str
+        choices: ["0.0.0.0", "127.0.0.1"]
+        description: Either 0.0.0.0 or 127.0.0.1, because Grafana and the playbooks connect over loopback.
       prometheus_port:
         type: int
-        description: Where Prometheus listens.
+        description: Port of Prometheus.
       prometheus_retention:
         type: str
-        description: How long it keeps what it has seen, e.g. 15d.
+        description: How long to keep samples.
+      prometheus_extra_scrape_configs:
+        type: list
+        elements: dict
+        description: Additional scrape jobs, in the format of scrape_configs in prometheus.yml.
+      prometheus_runbook_url:
+        type: str
+        description: URL of docs/runbooks.md. Each alert links to its section of that page.
+      prometheus_alertmanager_listen_address:
+        type: str
+        choices: ["0.0.0.0", "127.0.0.1"]
+        description: Either 127.0.0.1 or 0.0.0.0. Anyone who can connect can silence alerts.
       prometheus_alertmanager_port:
         type: int
-        description: Where Alertmanager listens.
+        description: Port of Alertmanager.
       prometheus_alertmanager_config:
         type: path
-        description: Its configuration on the controller. Write your own to be told of alerts.
+        description: Alertmanager configuration on the controller. The default sends no notifications.
+      prometheus_user:
+        type: str
+        description: User that an existing server runs as.
+      prometheus_group:
+        type: str
+        description: Group of that user. It can read the client key.
       prometheus_files:
         type: path
-        description: Folder on the controller with prometheus.yml and rules.
+        description: Directory on the controller that contains prometheus.yml and the rules.

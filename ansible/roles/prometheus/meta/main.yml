@@ -2,7 +2,7 @@
 galaxy_info:
   role_name: prometheus
   author: Paxos-Twisted
-  description: Prometheus and Alertmanager for the cluster
+  description: Install Prometheus and Alertmanager, or add rules and targets to an existing server
   license: Apache-2.0
   min_ansible_version: "2.19"
   platforms:

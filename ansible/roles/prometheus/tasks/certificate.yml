@@ -1,9 +1,14 @@
 ---
-# Prometheus notices a new one by itself.
-- name: Give Prometheus a certificate
+# renew.yml enters the role here. On a first deployment, main.yml has already run the checks.
+- name: Run the preflight checks
+  ansible.builtin.include_tasks: preflight.yml
+  when: prometheus_state is not defined
+
+# Prometheus picks up a renewed certificate without a reload.
+- name: Provide Prometheus's client certificate
   when: cluster_security == 'tls'
   block:
-    - name: Make it, if it is missing
+    - name: Issue the client certificate
       ansible.builtin.command:
         argv:
           - "{{ ansible_playbook_python }}"
@@ -22,11 +27,20 @@
       become: false
       delegate_to: localhost
 
-    - name: Write it
-      ansible.builtin.import_role:
-        name: cluster
-        tasks_from: files
-      vars:
-        cluster_files: >-
-          {{ [{'path': '/etc/prometheus/certs', 'group': 'prometheus', 'mode': '0750'}]
-             + ['ca.crt', 'prometheus.crt', 'prometheus.key'] | copies(cluster_certs, '/etc/prometheus/certs', group='prometheus', mode='0440') }}
+    - name: Create the certificate directory
+      ansible.builtin.file:
+        path: "{{ prometheus_directory }}/certs"
+        state: directory
+        owner: root
+        group: "{{ prometheus_group }}"
+        mode: "0750"
+
+    - name: Copy the certificates and the private key
+      ansible.builtin.copy:
+        src: "{{ cluster_certs }}/{{ item }}"
+        dest: "{{ prometheus_directory }}/certs/{{ item }}"
+        owner: root
+        group: "{{ prometheus_group }}"
+        mode: "0440"
+      loop: [ca.crt, prometheus.crt, prometheus.key]
+      diff: false

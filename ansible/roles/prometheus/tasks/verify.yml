@@ -1,6 +1,12 @@
 ---
-- name: Verify
-  when: not ansible_check_mode
+- name: Record the Prometheus URL
+  ansible.builtin.set_fact:
+    prometheus_url: http://{{ prometheus_host | place(prometheus_port) }}
+  vars:
+    prometheus_host: "{{ ansible_host | default(inventory_hostname) if prometheus_listen_address == '0.0.0.0' else prometheus_listen_address }}"
+
+- name: Query the Prometheus API
+  when: prometheus_is_managed and not ansible_check_mode
   block:
     - name: Wait until all nodes are scraped
       ansible.builtin.uri:
@@ -9,14 +15,15 @@
       register: prometheus_targets
       until:
         - prometheus_targets is succeeded
-        - prometheus_seen | selectattr('labels.job', 'equalto', 'paxosnode') | length == groups['paxosnodes'] | length
-        - prometheus_seen | rejectattr('health', 'equalto', 'up') | length == 0
+        - prometheus_required_targets | selectattr('labels.job', 'equalto', 'paxosnode') | length == groups['paxosnodes'] | length
+        - prometheus_required_targets | rejectattr('health', 'equalto', 'up') | length == 0
       vars:
-        prometheus_seen: "{{ prometheus_targets.json.data.activeTargets }}"
+        # Benchmarks and extra jobs may be down without failing the deployment.
+        prometheus_required_targets: "{{ prometheus_targets.json.data.activeTargets | selectattr('labels.job', 'in', ['paxosnode', 'machine']) }}"
       retries: 40
       delay: 1
 
-    - name: Wait until its rules are loaded and healthy
+    - name: Wait until the rules are loaded and healthy
       ansible.builtin.uri:
         url: http://127.0.0.1:{{ prometheus_port }}/api/v1/rules
         return_content: true
@@ -28,13 +35,13 @@
       retries: 20
       delay: 1
 
-    - name: Wait until it knows Alertmanager
+    - name: Wait until Prometheus has discovered Alertmanager
       ansible.builtin.uri:
         url: http://127.0.0.1:{{ prometheus_port }}/api/v1/alertmanagers
         return_content: true
-      register: prometheus_tells
+      register: prometheus_alertmanagers
       until:
-        - prometheus_tells is succeeded
-        - prometheus_tells.json.data.activeAlertmanagers | length == 1
+        - prometheus_alertmanagers is succeeded
+        - prometheus_alertmanagers.json.data.activeAlertmanagers | length == 1
       retries: 20
       delay: 1

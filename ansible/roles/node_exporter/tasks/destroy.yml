@@ -1,0 +1,19 @@
+---
+- name: Inspect the host
+  ansible.builtin.import_tasks: inspect.yml
+
+- name: Remove the node exporter that this role installed
+  when: node_exporter_install_method == 'package' and node_exporter_state.managed and node_exporter_state.installed
+  block:
+    - name: Stop and disable the node exporter
+      ansible.builtin.systemd_service:
+        name: prometheus-node-exporter.service
+        enabled: false
+        state: stopped
+
+    - name: Purge the node exporter package
+      ansible.builtin.apt:
+        name: prometheus-node-exporter
+        state: absent
+        purge: true
+      when: destroy_packages | default(false) | bool

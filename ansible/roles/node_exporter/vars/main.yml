@@ -1,0 +1,2 @@
+---
+node_exporter_is_managed: "{{ node_exporter_enabled | bool and node_exporter_install_method == 'package' }}"
