@@ -36,7 +36,7 @@
       ansible.builtin.file:
         path: "{{ collect_folder }}"
         state: directory
-        mode: "0755"
+        mode: "0700"
       become: false
       delegate_to: localhost
       run_once: true
@@ -67,6 +67,15 @@
           - --directory={{ collect_folder | dirname }}
           - "{{ collect_folder | basename }}"
       changed_when: false
+      become: false
+      delegate_to: localhost
+      run_once: true
+
+    - name: Restrict the archive to its owner
+      ansible.builtin.file:
+        path: "{{ collect_folder }}.tar.gz"
+        mode: "0600"
+      when: not ansible_check_mode
       become: false
       delegate_to: localhost
       run_once: true

@@ -29,5 +29,10 @@ print(urllib.request.urlopen(sys.argv[1], timeout=5).read().decode())
 PY
   done
 fi
+# Other programs may log credentials. For example, sudo logs the environment and arguments of a rejected command.
+LC_ALL=C sed --in-place --regexp-extended \
+  -e "s/((token|password|secret)=)('[^']*'|\"[^\" ,}][^\"]*\"|[^ \"\\\\]+)/\1REDACTED/Ig" \
+  -e "s/(Bearer )[^ '\"\\\\]+/\1REDACTED/Ig" \
+  -e 's|(://[^/:@ "]+:)[^/@ "]+@|\1REDACTED@|g' "$d"/*
 tar --create --gzip --file=/run/paxos-collect.tar.gz --directory="$d" .
 rm -r "$d"
