@@ -129,3 +129,17 @@ def test_diff_hides_files_that_are_not_world_readable(tmp_path: Path, old_mode: 
     output = play(tmp_path, [{"path": str(path), "content": "PASSWORD=new-hunter2", "mode": new_mode}], code=0)
     assert path.read_text() == "PASSWORD=new-hunter2"
     assert "hunter2" not in output
+
+
+def test_tasks_that_write_private_files_disable_diff() -> None:
+    leaks = []
+    tasks = [task for path in ANSIBLE.glob("roles/*/tasks/*.yml") for task in yaml.safe_load(path.read_text()) or []]
+    while tasks:
+        task = tasks.pop()
+        if task.get("no_log") or task.get("diff") is False:
+            continue
+        tasks += [child for section in ("block", "rescue", "always") for child in task.get(section, [])]
+        arguments = task.get("ansible.builtin.copy") or task.get("ansible.builtin.template") or {}
+        if arguments.get("mode", "").endswith("0"):
+            leaks.append(task["name"])
+    assert leaks == []
