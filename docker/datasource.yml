@@ -1,4 +1,4 @@
-# grafana/provisioning/datasources/paxos.yml with the address that Prometheus has among the containers.
+# A copy of grafana/provisioning/datasources/paxos.yml that points to the Prometheus container.
 apiVersion: 1
 
 datasources:

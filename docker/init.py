@@ -1,57 +1,108 @@
-"""Makes what a new cluster needs: configuration, certificates, and the data directories of new nodes.
+#!/usr/bin/env python3
+"""Initialize the volumes of a three-node cluster. The image installs this script as `paxos-init`.
 
-Done once for all nodes together, and never again: when the configuration is there, nothing is made. So a node whose
-volume was lost does not come back as if it had never promised anything; it refuses to start, and says why.
+The `ca` volume holds the original configuration and all keys. Every other volume receives only the files that its
+container needs. Data directories are created on the first run only, so a node that loses its volume refuses to start
+instead of forgetting its promises.
 """
 
 import os
-import shutil
-import sys
+import tempfile
 from pathlib import Path
 
+import click
+import yaml
+
 from paxos_twisted.config.certificates import make_certificates
-from paxos_twisted.config.config import load
+from paxos_twisted.config.config import Config, ConfigError, load
+from paxos_twisted.identity import OPERATOR, IdentityError
 from paxos_twisted.storage.directory import create
 
-NODES = 3
-ETC = Path(os.environ.get("PAXOS_ETC", "/etc/paxosnode"))
-DATA = Path(os.environ.get("PAXOS_DATA", "/data"))
-SCRAPER = Path(os.environ.get("PAXOS_SCRAPER", "/var/lib/paxosnode"))
-PREFIX = os.environ.get("PAXOS_PREFIX", "172.28.7")
-NAME = os.environ.get("PAXOS_CLUSTER", "docker")
-ENGINE = os.environ.get("PAXOS_ENGINE", "multipaxos")
-APPLICATION = os.environ.get("PAXOS_APPLICATION", "bank")
+CLUSTER = "docker"
+NODE_IDS = (1, 2, 3)
 
 
-def give_to_prometheus() -> None:
-    """Its certificate, in a volume that nobody else has. It runs as another user."""
-    for name in "ca.crt", "prometheus.crt", "prometheus.key":
-        shutil.copyfile(ETC / "certs" / name, SCRAPER / name)
-        (SCRAPER / name).chmod(0o644)
+def write_file(path: Path, content: bytes, mode: int = 0o644) -> None:
+    """Replace a file atomically, because a running container may be reading it."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with tempfile.NamedTemporaryFile(dir=path.parent, delete=False) as file:
+        file.write(content)
+        os.fchmod(file.fileno(), mode)
+    os.replace(file.name, path)
 
 
-def main() -> int:
-    """Prepare, unless it was done. Says what it did."""
-    config = ETC / "cluster.yml"
-    if config.exists():
-        give_to_prometheus()  # it may have been renewed
-        print(f"{config} is there: nothing to do")
-        return 0
-    lines = [f"cluster: {NAME}", f"engine: {ENGINE}", f"application: {APPLICATION}", "nodes:"]
-    for node in range(1, NODES + 1):
-        where = f"address: {PREFIX}.{10 + node}:7101, http: {PREFIX}.{10 + node}:7201"
-        lines.append(f"  - {{id: {node}, {where}, data_dir: /var/lib/paxosnode/data}}")
-    unfinished = config.with_suffix(".new")
-    unfinished.write_text("\n".join(lines) + "\n", encoding="utf-8")
-    made = load(unfinished)
-    make_certificates(made, ["prometheus"])
-    give_to_prometheus()
-    for node in made.nodes:
-        create(DATA / str(node.id) / "data", NAME, node.id)
-    unfinished.rename(config)  # last: if anything fails before, the next start says what is in the way
-    print(f"cluster {NAME} is prepared: {NODES} nodes at {PREFIX}.11 and up")
-    return 0
+def create_cluster(volumes: Path, prefix: str, engine: str, application: str) -> None:
+    """Create the configuration and the data directories of a new cluster."""
+    if any(volumes.glob("node*/data")):
+        raise click.ClickException(
+            f"a node volume contains data, but {volumes}/ca has no cluster.yml; "
+            "mount the cluster's CA volume, or remove all volumes to start over"
+        )
+    hosts = {node_id: f"{prefix}.{10 + node_id}" for node_id in NODE_IDS}
+    nodes = [
+        {"id": node_id, "address": f"{host}:7101", "http": f"{host}:7201", "data_dir": "data"}
+        for node_id, host in hosts.items()
+    ]
+    settings = {"cluster": CLUSTER, "engine": engine, "application": application, "nodes": nodes}
+    draft = volumes / "ca" / "cluster.new"
+    write_file(draft, yaml.safe_dump(settings, sort_keys=False).encode())
+    for node in load(draft).nodes:
+        create(volumes / f"node{node.id}" / "data", CLUSTER, node.id)
+    draft.rename(draft.with_suffix(".yml"))
+
+
+def copy_credentials(config: Config, name: str, destination: Path, key_mode: int = 0o600) -> None:
+    """Copy one certificate and its key, along with the CA certificate and the revocation list."""
+    write_file(destination / f"{name}.key", (config.certs / f"{name}.key").read_bytes(), key_mode)
+    for source in (config.certs / f"{name}.crt", config.certs / "ca.crt", *config.certs.glob("ca.revoked")):
+        write_file(destination / source.name, source.read_bytes())
+
+
+def distribute(config: Config, volumes: Path, prefix: str) -> None:
+    """Write the configuration and credentials to the node, client and Prometheus volumes."""
+    identities = {f"node{node.id}": f"node-{node.id}" for node in config.nodes} | {"client": OPERATOR}
+    for volume, name in identities.items():
+        write_file(volumes / volume / "cluster.yml", config.path.read_bytes())
+        copy_credentials(config, name, volumes / volume / "certs")
+
+    # Prometheus runs under another UID and must be able to read its key.
+    copy_credentials(config, "prometheus", volumes / "prometheus", key_mode=0o644)
+    labels = {"cluster": config.shared.cluster}
+    jobs = {
+        "paxosnode": [
+            {"targets": [str(node.http)], "labels": labels | {"node": str(node.id)}} for node in config.nodes
+        ],
+        "bankclient": [{"targets": [f"{prefix}.20:7299"], "labels": labels}],
+    }
+    for job, targets in jobs.items():
+        write_file(volumes / "prometheus" / f"{job}.yml", yaml.safe_dump(targets).encode())
+
+
+@click.command(context_settings={"show_default": True})
+@click.option("--prefix", default="172.28.8", help="First three octets of the subnet. Nodes use .11, .12 and .13.")
+@click.option("--engine", default="multipaxos", help="Replication engine of a new cluster.")
+@click.option("--application", default="bank", help="Application of a new cluster.")
+@click.option("--volumes", default="/volumes", type=click.Path(path_type=Path), help="Parent directory of the volumes.")
+def main(prefix: str, engine: str, application: str, volumes: Path) -> None:
+    """Create a three-node cluster, or refresh the configuration and certificates of an existing one."""
+    config_path = volumes / "ca" / "cluster.yml"
+    is_new = not config_path.exists()
+    try:
+        if is_new:
+            create_cluster(volumes, prefix, engine, application)
+        config = load(config_path)
+        addresses = ", ".join(node.address.host for node in config.nodes)
+        if not addresses.startswith(f"{prefix}."):
+            raise click.ClickException(
+                f"the existing cluster uses {addresses}, but the prefix is {prefix}; "
+                "use the original prefix, or remove all volumes to start over"
+            )
+        make_certificates(config, ["prometheus"])
+        distribute(config, volumes, prefix)
+    except (ConfigError, IdentityError, OSError) as error:
+        raise click.ClickException(str(error)) from error
+    click.echo(f"{'Created a' if is_new else 'Refreshed the existing'} cluster with nodes at {addresses}.")
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

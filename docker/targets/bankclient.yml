@@ -1,2 +1,0 @@
-- targets: ["bench:7299"]
-  labels: {cluster: docker}
