@@ -97,6 +97,10 @@ test-lab: $(VENV)/.all ## check the playbooks, and run them on virtual machines 
 test-pages: $(VENV)/.all ## type what the pages say about machines, on virtual ones (13 minutes)
 	@$(BIN)/pytest tests/playbooks/pages_on_machines.py
 
+.PHONY: test-containers
+test-containers: $(DEV) ## run the commands in docker/README.md with Podman (needs root; 3 minutes)
+	@$(BIN)/pytest --durations 5 tests/docker/readme_in_containers.py
+
 .PHONY: test-conda
 test-conda: ## run the demo on conda-forge's Python 3.14, which lacks some Linux calls (needs micromamba)
 	@scratch=$$(mktemp -d); trap 'rm -rf "$$scratch"' EXIT; \
