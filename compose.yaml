@@ -76,12 +76,13 @@ services:
   bench:
     <<: *client
     entrypoint: [bankclient, --bench, --metrics-port, "7299"]
-    command: ["--clients", "3", "-n", "2000", "--rate", "300"]
+    command: ["--clients", "3", "-n", "3000", "--rate", "300"]
     networks: {paxos: {ipv4_address: "${PAXOS_PREFIX:-172.28.7}.20"}}
 
   bankclient:
     <<: *client
     entrypoint: [bankclient]
+    environment: {PAXOS_TIMEOUT: 60s} # The nodes may still be starting.
 
   paxosctl:
     <<: *client

@@ -32,7 +32,17 @@ network_backend = "netavark"
 network_config_dir = "/run/networks"
 """
 
+STORAGE_CONF = """
+[storage]
+driver = "overlay"
+graphroot = "/var/lib/containers/storage"
+runroot = "/run/containers/storage"
+"""
+
+# This runs in a private mount namespace. It first drops its copies of a running virtual lab's mounts, which would
+# otherwise stay busy after the lab stops.
 START_SERVICE = f"""
+findmnt -rno TARGET | grep -E '^/(run/netns|var/lib/paxos-lab)/' | xargs -r umount --lazy --no-mtab || true
 mount -t tmpfs tmpfs /run
 mount -t tmpfs tmpfs /dev/shm
 mount --bind storage /var/lib
@@ -140,8 +150,8 @@ def import_images(host: PodmanHost, python_image: str, prometheus_image: str) ->
     (extra / "Dockerfile").write_text(f"""
         FROM {python_image}
         COPY prometheus /usr/bin/
-        RUN install -d -o nobody /prometheus
-        USER nobody
+        RUN install -d -o 65534 /prometheus
+        USER 65534
         CMD ["prometheus", "--config.file=/etc/prometheus/prometheus.yml", "--storage.tsdb.path=/prometheus"]
     """)
     host.run(f"docker build --layers=false -t {prometheus_image} {extra}")
@@ -157,9 +167,7 @@ def start_host(directory: Path) -> Iterator[PodmanHost]:
     (directory / "bin" / "docker").write_text(DOCKER_COMMAND)
     (directory / "bin" / "docker").chmod(0o755)
     (directory / "containers.conf").write_text(CONTAINERS_CONF)
-    (directory / "storage.conf").write_text(
-        '[storage]\ndriver = "overlay"\ngraphroot = "/var/lib/containers/storage"\nrunroot = "/run/containers/storage"\n'
-    )
+    (directory / "storage.conf").write_text(STORAGE_CONF)
     subprocess.run(["chown", "-R", f"{UID}:{UID}", directory], check=True)
     environment = os.environ | {
         "CONTAINERS_CONF": str(directory / "containers.conf"),

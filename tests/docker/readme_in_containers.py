@@ -10,7 +10,7 @@ import shlex
 import shutil
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -80,24 +80,34 @@ def check_nodes(host: PodmanHost, name_pattern: str, uid: int = 10001) -> None:
         assert keys == f"node-{node_id}.key 600"
 
 
+def kill_leader_under_load(host: PodmanHost, bench: str, kill_leader: str, has_traffic: Callable[[], object]) -> str:
+    """Kill the leader during a benchmark, check that every request is answered, and return the killed node's ID."""
+    # Look up the leader first: on a busy host, starting a container can take much of the benchmark's duration.
+    lookup, kill = kill_leader.splitlines()
+    wait_until(lambda: host.succeeds(lookup), "a leader")
+    leader = host.run(f"{lookup}; echo $leader")
+    benchmark = host.start(bench)
+    wait_until(has_traffic, "the benchmark's first requests")
+    host.run(f"leader={leader}; {kill}")
+    assert benchmark.poll() is None
+    print(finish(benchmark))
+    return leader
+
+
 def test_compose_cluster_survives_leader_kill(host: PodmanHost) -> None:
     up, bench, kill_leader, restart, verify, down = code_blocks("Docker Compose")
     assert "account 17: balance 100" in host.run(up)
     check_nodes(host, "paxos-node{}-1")
     wait_until(lambda: query(host, 'sum(up{job="paxosnode"})') == 3, "Prometheus to scrape the nodes")
 
-    benchmark = host.start(bench)
-    wait_until(lambda: query(host, "sum(bankclient_requests_total)"), "Prometheus to scrape the benchmark")
-    leader = host.run(f"{kill_leader}echo $leader").split()[-1]
-    assert benchmark.poll() is None
-    print(finish(benchmark))  # Exit status 0 means that every request was answered.
+    leader = kill_leader_under_load(host, bench, kill_leader, lambda: query(host, "sum(bankclient_requests_total)"))
     assert inspect(host, f"paxos-node{leader}-1")["State"]["ExitCode"] == 137
     wait_until(lambda: query(host, f'sum(paxos_is_leader{{node!="{leader}"}})') == 1, "the new leader's metrics")
 
     host.run(restart)
     wait_until(lambda: host.succeeds(verify), "the old leader to catch up")
 
-    balance = "docker compose run --rm bankclient --timeout 60s balance 17"
+    balance = "docker compose run --rm bankclient balance 17"
     expected = host.run(balance)
     host.run("docker compose down && docker compose up -d")
     assert host.run(balance) == expected
@@ -111,12 +121,8 @@ def test_docker_run_cluster_survives_leader_kill(host: PodmanHost) -> None:
     paxosctl = "docker run --rm --net paxos -v paxos-client:/var/lib/paxosnode --entrypoint paxosctl paxosnode"
     host.run(build + start)
     check_nodes(host, "node{}")
-    benchmark = host.start(bench)
     served = f"{paxosctl} metrics 1 | grep -E '^paxos_slots_decided_total.*command.* [1-9]'"
-    wait_until(lambda: host.succeeds(served), "the first transactions")
-    leader = host.run(f"{kill_leader}echo $leader").split()[-1]
-    assert benchmark.poll() is None
-    print(finish(benchmark))
+    leader = kill_leader_under_load(host, bench, kill_leader, lambda: host.succeeds(served))
     assert inspect(host, f"node{leader}")["State"]["ExitCode"] == 137
     host.run(f"docker start node{leader}")
     wait_until(lambda: host.succeeds(f"{paxosctl} status && {paxosctl} verify"), "the old leader to catch up")
