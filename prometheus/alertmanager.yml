@@ -1,5 +1,5 @@
-# An example of Alertmanager's configuration: it groups by cluster, and keeps quiet about what follows from something
-# worse. Add a way to be told to the receivers; passwords belong in files (`auth_password_file`), never in here.
+# Example Alertmanager configuration. It groups alerts by cluster and inhibits those caused by a more severe alert.
+# Add notification settings to the receivers. Keep passwords in separate files (`auth_password_file`).
 
 route:
   receiver: screen
@@ -8,12 +8,12 @@ route:
   group_interval: 30s
   repeat_interval: 4h
   routes:
-    - receiver: somebody # wakes a person
+    - receiver: on-call
       matchers: ['severity="critical"']
 
 receivers:
-  - name: screen # only shown by Alertmanager and by the dashboards
-  - name: somebody
+  - name: screen # Sends no notification. Alertmanager and the dashboards still show the alert.
+  - name: on-call
     # webhook_configs:
     #   - url: http://127.0.0.1:8080/wake
 

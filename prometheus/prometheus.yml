@@ -1,5 +1,5 @@
-# Prometheus for Paxos-Twisted. The same file everywhere: which nodes there are stands in targets/, see README.md.
-# Works from Prometheus 2.42 (Debian 12) on.
+# Prometheus configuration for every Paxos-Twisted cluster. Addresses are listed in targets/; see README.md.
+# Requires Prometheus 2.42 (Debian 12) or later.
 
 global:
   scrape_interval: 1s # a failover takes less than a second
@@ -17,7 +17,7 @@ alerting:
 
 scrape_configs:
   - job_name: paxosnode
-    # For a cluster in clear text, leave out the lines that are marked.
+    # For a plaintext cluster, remove the marked lines.
     scheme: https # TLS
     tls_config: # TLS
       server_name: paxosnode # TLS
@@ -28,16 +28,16 @@ scrape_configs:
       - files: [targets/paxosnode*.yml]
         refresh_interval: 10s
     metric_relabel_configs:
-      # paxos_node_info says its node's id too; the target's label is the one that all series have.
+      # paxos_node_info has its own node label. Keep the target's label, which every series has.
       - {regex: exported_node, action: labeldrop}
 
-  # Benches that run with --metrics-port. A target is down while no bench runs there, which no alert minds.
+  # Benchmarks that run with --metrics-port. These targets are down between runs, which triggers no alert.
   - job_name: bankclient
     file_sd_configs:
       - files: [targets/bankclient*.yml]
         refresh_interval: 10s
 
-  # node-exporter, where there is one; with the labels cluster and node of the machine's node.
+  # Node exporters, with the cluster and node labels of the node on the same host.
   - job_name: machine
     scrape_interval: 5s
     scrape_timeout: 4s

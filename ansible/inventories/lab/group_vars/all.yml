@@ -11,3 +11,7 @@ cluster_reads_take_slots: true
 # How Grafana gets onto the monitor. repo: from the vendor's package repository. file: from a package that you have
 # downloaded (grafana_package_file). existing: it is there already. none: only put the provisioning files in place.
 grafana_install_method: repo
+
+# If the hosts already run these services, add the cluster to them instead. See the README of each role.
+# prometheus_install_method: existing
+# node_exporter_install_method: existing
