@@ -70,7 +70,6 @@ class BenchClient:
         self.refused = 0
         self.unknown = 0
         self._bench = bench
-        self._rejections = self._rejections_of_series if bench.is_series else bench.side.is_rejected
         draw = bench.side.workload(bench.plan.seed, process, bench.plan.workload).next
         batch = range(bench.plan.batch)
         self._draw: Callable[[], Any] = (lambda: tuple([draw() for _ in batch])) if bench.is_series else draw
@@ -134,7 +133,7 @@ class BenchClient:
             self.gap.answered(finished_ns, request.sent_ns)
             if request.command is None:
                 self.reads += 1
-            if count := self._rejections(request.op, request.result):
+            if count := bench.count_rejections(request.op, request.result):
                 self.rejected += count
         else:
             self._on_failure(request)
@@ -153,9 +152,6 @@ class BenchClient:
         if self.ended == bench.plan.requests:
             bench.on_client_done()
         self.fill()  # unless an old request still holds the window up
-
-    def _rejections_of_series(self, ops: Sequence[Any], results: Sequence[Any]) -> int:
-        return sum(map(self._bench.side.is_rejected, ops, results))
 
     def _on_failure(self, request: Request) -> None:
         self.gap.failed(request.finished_ns)
@@ -262,6 +258,11 @@ class Bench:
             self._tick.cancel()
             self._tick = None
         self.finished.callback(None)
+
+    def count_rejections(self, op: Any, result: Any) -> int:
+        """Count the operations in a request that the application rejected."""
+        is_rejected = self.side.is_rejected
+        return sum(map(is_rejected, op, result)) if self.is_series else is_rejected(op, result)
 
     def on_client_done(self) -> None:
         """All requests of a client have ended."""

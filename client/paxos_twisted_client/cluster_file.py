@@ -22,6 +22,8 @@ class Target(NamedTuple):
     addresses: tuple[Address, ...]
     certs: Path | None = None
     """Where its certificates are, see `paxos_twisted.identity`; None: connections are in clear text."""
+    bench_metrics_port: int | None = None
+    """The default for `--metrics-port`."""
 
 
 def read_cluster_file(path: Path) -> Target:
@@ -65,4 +67,7 @@ def read_cluster_file(path: Path) -> Target:
     security = content.get("security", "tls")
     if security not in ("tls", "clear"):
         raise ClusterFileError(f"{path}: security: expected tls or clear, found {security!r}")
-    return Target(cluster, app.name, tuple(addresses), path.parent / FOLDER if security == "tls" else None)
+    port = content.get("bench_metrics_port")
+    if port is not None and not (type(port) is int and 1 <= port <= 65535):
+        raise ClusterFileError(f"{path}: bench_metrics_port: expected a port from 1 to 65535, found {port!r}")
+    return Target(cluster, app.name, tuple(addresses), path.parent / FOLDER if security == "tls" else None, port)

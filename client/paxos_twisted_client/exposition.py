@@ -7,15 +7,15 @@ docs/breaking.md which only a client can see, of the last wait during which it h
 # (twisted.web has few annotations)
 
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from prometheus_client import CollectorRegistry
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4, generate_latest
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.error import CannotListenError
-from twisted.internet.task import LoopingCall
+from twisted.internet.task import LoopingCall, deferLater
 from twisted.web import http
 from twisted.web.resource import Resource
 from twisted.web.server import Request as HttpRequest
@@ -26,18 +26,33 @@ from paxos_twisted.check.anatomy.split import CLIENT_TIMEOUT, FIRST_COMMIT, RECO
 from paxos_twisted.clock import date_ns
 from paxos_twisted.observe.families import APP, Collector, Group, Histogram, Labels, counter, gauge, histogram
 from paxos_twisted.observe.metrics import COMMIT_BOUNDS, GAP_BOUNDS, new_registry
-from paxos_twisted_client.bench import Bench, BenchClient
 from paxos_twisted_client.connection import CAUSES, NS
-from paxos_twisted_client.session import OK, Request
+from paxos_twisted_client.pool import Pool
+from paxos_twisted_client.session import OK, REFUSED, Request
+from paxos_twisted_client.statistics import GapMeter
 
 FILE_PERIOD_S: Final = 1.0
 """How often the file is written; as often as Prometheus scrapes."""
 
+SCRAPE_TIMEOUT_S: Final = 2.0
+"""Maximum time to wait for the next scrape: two scrape intervals."""
+
+FLUSH_S: Final = 0.01
+"""Time for the reactor to send the response to a scrape before the process exits."""
+
 PHASES: Final = (CLIENT_TIMEOUT, RECONNECT, FIRST_COMMIT)
 
 
+class MeteredClient(Protocol):
+    """A load-generating client, as seen by `BenchMetrics`."""
+
+    pools: Sequence[Pool]
+    gap: GapMeter
+    under_way: int
+
+
 class BenchMetrics(Group):
-    """Of all clients of one bench."""
+    """Client-side metrics, aggregated over all clients of a benchmark or failover scenario."""
 
     requests: dict[str, int] = counter(
         "bankclient_requests_total",
@@ -73,22 +88,34 @@ class BenchMetrics(Group):
         phase=PHASES,
     )
 
-    def __init__(self, bench: Bench) -> None:
-        super().__init__(Labels(app=bench.side.application))
-        self._bench = bench
-        bench.watchers.append(self.on_done)
+    def __init__(
+        self, application: str, clients: Sequence[MeteredClient], is_rejected: Callable[[Any, Any], object]
+    ) -> None:
+        """Create the metrics. The caller reports each completed request to `on_done`.
+
+        Args:
+            application: The value of the `app` label.
+            clients: The clients to sample on each scrape.
+            is_rejected: Returns whether the application rejected an operation, given the operation and its result.
+        """
+        super().__init__(Labels(app=application))
+        self._clients = clients
+        self._is_rejected = is_rejected
         collector = Collector(self)
         collector.before.append(self._refresh)
         self.registry: CollectorRegistry = new_registry()
         self.registry.register(collector)
 
-    def on_done(self, client: BenchClient, request: Request) -> None:
+    def on_done(self, client: MeteredClient, request: Request) -> None:
         """A request of `client` has ended."""
         gap_ns = client.gap.last_ns
         self.gap.observe(gap_ns / NS)
-        if request.outcome == OK:
+        if request.outcome != OK:
+            self.requests["refused" if request.outcome == REFUSED else "unknown"] += 1
+        else:
+            self.requests["rejected" if self._is_rejected(request.op, request.result) else "ok"] += 1
             self.request_duration.observe((request.finished_ns - request.started_ns) / NS)
-            steps = client.steps_since(request.finished_ns - gap_ns)
+            steps = [step for pool in client.pools for step in pool.steps_since(request.finished_ns - gap_ns)]
             if steps:
                 self._take_apart(
                     facts.Wait(
@@ -121,18 +148,13 @@ class BenchMetrics(Group):
             self.phase_start[phase] = date_ns(starts_ns[phase]) / NS if starts_ns[phase] else 0.0
 
     def _refresh(self) -> None:
-        bench = self._bench
-        clients: Sequence[BenchClient] = bench.clients
+        clients = self._clients
+        pools = {pool for client in clients for pool in client.pools}
         self.clients = len(clients)
-        self.requests["rejected"] = sum(client.rejected for client in clients)
-        self.requests["ok"] = sum(client.answered for client in clients) - self.requests["rejected"]
-        self.requests["refused"] = sum(client.refused for client in clients)
-        self.requests["unknown"] = sum(client.unknown for client in clients)
         self.unanswered = sum(client.under_way for client in clients)
         for cause in CAUSES:
-            self.reconnects[cause] = sum(pool.reconnects[cause] for pool in bench.pools)
-        now_ns = bench.now_ns()
-        self.waiting = max((client.gap.waiting_ns(now_ns) for client in clients), default=0) / NS
+            self.reconnects[cause] = sum(pool.reconnects[cause] for pool in pools)
+        self.waiting = max((client.gap.waiting_ns(client.pools[0].now_ns()) for client in clients), default=0) / NS
         longest_ns = max((client.gap.longest_ns for client in clients), default=0)
         self.longest_gap = max(longest_ns / NS, self.waiting)
 
@@ -158,12 +180,24 @@ class Exposition:
         self._metrics = metrics
         self._file = file
         self._loop: LoopingCall | None = None
-        self._port = None if port is None else _listen(reactor, port, _Site(_Page(metrics)))
+        self._reactor = reactor
+        self._page = _Page(metrics)
+        self._port = None if port is None else _listen(reactor, port, _Site(self._page))
         if file is not None:
             self.write()
             self._loop = LoopingCall(self.write)
             self._loop.clock = reactor
             self._loop.start(FILE_PERIOD_S).addErrback(lambda failure: None)  # the last writing will tell
+
+    async def wait_for_scrape(self) -> None:
+        """Wait for the next scrape, or for `SCRAPE_TIMEOUT_S`. Return immediately if no port is open.
+
+        `rate()` needs a sample from before and after the requests, and a benchmark can fit between two scrapes.
+        """
+        if self._port is not None:
+            scraped = self._page.next_scrape = Deferred()
+            await scraped.addTimeout(SCRAPE_TIMEOUT_S, self._reactor, onTimeoutCancel=lambda *_: None)
+            await deferLater(self._reactor, FLUSH_S)
 
     def write(self) -> None:
         """Replace the file as a whole: who reads it must not see half of it.
@@ -191,8 +225,11 @@ class _Page(Resource):
     def __init__(self, metrics: BenchMetrics) -> None:
         super().__init__()
         self._metrics = metrics
+        self.next_scrape: Deferred[None] = Deferred()
 
     def render_GET(self, request: HttpRequest) -> bytes:
+        if not self.next_scrape.called:
+            self.next_scrape.callback(None)
         request.setHeader("content-type", CONTENT_TYPE_PLAIN_0_0_4)
         return self._metrics.page()
 

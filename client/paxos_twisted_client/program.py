@@ -404,7 +404,8 @@ def _run_bench(side: ClientSide, settings: Settings, **given: Any) -> None:
     if len(given["ats"]) != len(given["runs"]):
         raise click.UsageError("--at and --run must be paired: one COMMAND for each K")
     seed = given["seed"] if given["seed"] is not None else secrets.randbelow(2**31)
-    spread = len(starts(given["target"], settings.target(side.application).addresses))
+    target = settings.target(side.application)
+    spread = len(starts(given["target"], target.addresses))
     plan = BenchPlan(
         given["requests"],
         given["clients"],
@@ -429,8 +430,10 @@ def _run_bench(side: ClientSide, settings: Settings, **given: Any) -> None:
         orders = await addresses_of(reactor)
         pools = [pool_of(reactor, order) for _ in range(1 if given["share"] else plan.clients) for order in orders]
         bench = Bench(reactor, pools, plan, side=side, history=history, marks=marks)
-        exposition = _expose(reactor, bench, given["metrics_port"], given["metrics_file"])
+        exposition = _expose(reactor, bench, given["metrics_port"], target.bench_metrics_port, given["metrics_file"])
         interrupted = _stop_on_signal(reactor, bench)
+        if exposition is not None:
+            await exposition.wait_for_scrape()
         # Connect first, so that no round-trip time includes a dial. A cluster that is not there shows in the outcomes.
         opening = DeferredList([pool.connect() for pool in pools], consumeErrors=True)
         await opening.addTimeout(OPENING_S, reactor)
@@ -445,6 +448,8 @@ def _run_bench(side: ClientSide, settings: Settings, **given: Any) -> None:
             if history.failure:
                 bench.unwritten.append(f"--history {given['history']}: {history.failure}")
         if exposition is not None:
+            if not interrupted:
+                await exposition.wait_for_scrape()
             try:
                 await exposition.close()
             except OSError as error:
@@ -482,16 +487,25 @@ def _address_finder(
     return find
 
 
-def _expose(reactor: Any, bench: Bench, port: int | None, file: Path | None) -> "Exposition | None":
-    if port is None and file is None:
+def _expose(
+    reactor: Any, bench: Bench, port: int | None, default_port: int | None, file: Path | None
+) -> "Exposition | None":
+    """Export the benchmark's metrics. A port in use is an error only if it was requested on the command line."""
+    if not (port or default_port or file):
         return None
     from twisted.internet.error import CannotListenError  # noqa: PLC0415 - only here
 
     from paxos_twisted_client.exposition import BenchMetrics, Exposition  # noqa: PLC0415 - needs HTTP
 
+    metrics = BenchMetrics(bench.side.application, bench.clients, bench.count_rejections)
     try:
-        return Exposition(reactor, BenchMetrics(bench), port, file)
+        exposition = Exposition(reactor, metrics, port or default_port, file)
+        bench.watchers.append(metrics.on_done)
+        return exposition
     except CannotListenError as error:
+        if port is None:
+            click.echo(f"warning: not exporting metrics on port {default_port}: {error.socketError}", err=True)
+            return _expose(reactor, bench, None, None, file)
         text = f"--metrics-port {port}: {error.socketError}"
     except OSError as error:
         text = f"--metrics-file {file}: {error.strerror}"

@@ -154,6 +154,14 @@ class ClusterFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         Meta(ge=1, le=STATE_MIB_MAX),
         "Limit for the state of the application, in MiB. Beyond it, only reads and deletes are accepted.",
     ] = int(LIMITS.state_mib)
+    bench_metrics_port: (
+        Annotated[
+            int,
+            Meta(ge=1, le=65535),
+            "Port on which `--bench` exports client metrics, unless `--metrics-port` is given. Nodes ignore it.",
+        ]
+        | None
+    ) = None
     detector: DetectorSection = DetectorSection()
     timeouts: TimeoutsSection = TimeoutsSection()
     multipaxos: MultiPaxosSection = MultiPaxosSection()

@@ -11,6 +11,9 @@ from typing import Final
 CONFIG: Final = "cluster.yml"
 """What a configuration is called."""
 
+SYSTEM_CONFIG: Final = Path("/etc/paxos-twisted") / CONFIG
+"""The configuration that `deploy.yml` installs on client hosts."""
+
 LOCAL_DIRECTORY: Final = "clusters/local"
 """Where `paxoscluster up` puts its cluster, unless --dir or PAXOS_CLUSTER_DIR says otherwise. A second one, with
 another application or engine, lies beside it."""
@@ -36,10 +39,12 @@ def find_config(
         environ: The environment in which to look up `PAXOS_CONFIG`.
 
     Returns:
-        The first of `explicit`, `PAXOS_CONFIG` and the result of `nearby_config`, or None.
+        The first of `explicit`, `PAXOS_CONFIG`, the result of `nearby_config` and `SYSTEM_CONFIG`, or None.
     """
     path = explicit or environ.get("PAXOS_CONFIG")
-    return Path(path) if path else nearby_config(application)
+    if path:
+        return Path(path)
+    return nearby_config(application) or (SYSTEM_CONFIG if os.path.isfile(SYSTEM_CONFIG) else None)
 
 
 def nearby_config(application: str = "") -> Path | None:
