@@ -82,6 +82,21 @@ $(VENV)/.all: $(DEV) $(VENV)/.lab
 demo: $(READY) ## three nodes, a client, and the leader killed in the middle: watch what happens (10 seconds)
 	@$(BIN)/paxoscluster demo
 
+.PHONY: lab lab-down
+LAB_INVENTORY := $(CURDIR)/ansible/inventories/virtual
+PAXOSLAB := $$([ "$$(id -u)" = 0 ] || echo sudo) $(BIN)/python ansible/paxoslab $${PAXOSLAB_SUBNET:+--subnet $$PAXOSLAB_SUBNET}
+
+lab: $(VENV)/.lab ## create four virtual hosts and deploy a monitored cluster to them (Linux; uses sudo)
+	@$(PAXOSLAB) up --install-packages
+	@PATH="$(CURDIR)/$(BIN):$$PATH" ansible-playbook -i "$(LAB_INVENTORY)" ansible/deploy.yml
+	@echo "To run other playbooks against the lab:"
+	@echo "  source $(BIN)/activate"
+	@echo "  ansible-playbook -i ansible/inventories/virtual ansible/failover_test.yml"
+	@echo "To remove the lab: make lab-down"
+
+lab-down: $(READY) ## remove the virtual lab and its data
+	@$(PAXOSLAB) down
+
 # Tests of clusters mostly wait, so there is one worker more than processors. pytest stands last, so that its closing
 # lines end the output: what was skipped and why (-ra), then the counts.
 PYTEST := $(BIN)/pytest -n $$(($(CPUS) + 1)) --dist loadfile --no-loadscope-reorder --durations 10 --ignore tests/playbooks

@@ -82,3 +82,9 @@
         name: cluster
         tasks_from: compare
       when: cluster_auction is not defined and not ansible_check_mode
+
+    - name: Summarize the deployment
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: summary
+      when: cluster_compared.stdout is defined

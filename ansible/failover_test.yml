@@ -1,7 +1,7 @@
 ---
-# Break the cluster on purpose under load, in every way of paxos_twisted/lab/stories/crash_tests.py, mend it, and judge: no
-# answer is lost, no command takes effect twice, all nodes are equal, leadership moves no more than expected. The report is
-# in reports/<run>/. Fails when a single property was violated. docs/breaking.md explains it.
+# Inject faults into a deployed cluster under load, heal them, and check the result: no acknowledged write is lost, no
+# command is applied twice, all replicas agree, and the leader changes no more often than expected. The playbook fails if
+# any check does. It writes a report to reports/<run>/. The load modifies data: do not run it against production.
 #
 #   ansible-playbook failover_test.yml
 #   ansible-playbook failover_test.yml -e crash_test_scenarios=leader-killed,power-cut
@@ -11,36 +11,12 @@
   vars:
     preflight_required_hosts: [paxosnodes]
 
-- name: Check what is wanted
+- name: Run the failover test
   hosts: all
   gather_facts: false
   any_errors_fatal: true
-  tags: [prepare]
   tasks:
-    - name: Check the inventory
-      ansible.builtin.include_role:
-        name: cluster
-        tasks_from: inventory
-
-    - name: Check the scenarios
+    - name: Inject faults and check the results
       ansible.builtin.include_role:
         name: crash_test
-        tasks_from: scenarios
-
-- name: Prepare the machines
-  hosts: all
-  gather_facts: false
-  become: true
-  any_errors_fatal: true
-  tags: [prepare]
-  roles:
-    - role: crash_test
-
-- name: Break them, and judge
-  hosts: all
-  gather_facts: false
-  tasks:
-    - name: Play the scenarios
-      ansible.builtin.include_role:
-        name: crash_test
-        tasks_from: play
+        tasks_from: "{{ 'agents_only' if crash_test_agents_dir is defined else 'main' }}"

@@ -35,8 +35,7 @@ def demand(*, root: bool = True) -> None:
     problems = []
     if root and os.geteuid() != 0:
         problems.append(f"it needs root, for namespaces, mounts and firewall rules; type: sudo {' '.join(sys.argv)}")
-    missing = sorted({package for command, package in PACKAGES.items() if not find(command)})
-    if missing:
+    if missing := missing_packages():
         problems.append(
             f"these Debian packages are missing: {' '.join(missing)}; "
             f"type: sudo apt-get install --no-install-recommends {' '.join(missing)}"
@@ -47,6 +46,20 @@ def demand(*, root: bool = True) -> None:
         )
     if problems:
         raise LabError("\n".join(problems))
+
+
+def missing_packages() -> list[str]:
+    """Return the Debian packages that the lab needs and this host lacks."""
+    return sorted({package for command, package in PACKAGES.items() if not find(command)})
+
+
+def install_packages() -> None:
+    """Install the missing packages, if running as root on a host with apt."""
+    missing = missing_packages()
+    if missing and os.geteuid() == 0 and find("apt-get"):
+        print(f"Installing {' '.join(missing)} ...", flush=True)
+        run("apt-get", "update")
+        run("env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "install", "--yes", "--no-install-recommends", *missing)
 
 
 def may_make_namespaces() -> bool:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from virtual import cgroups, network
 from virtual import machine as machines
-from virtual.host import demand, exclusive, mounts_below, remove_tree, run
+from virtual.host import demand, exclusive, install_packages, mounts_below, remove_tree, run
 from virtual.image import MIRROR, SECURITY_MIRROR, SUITE, ensure_image, remove_images
 from virtual.plan import DEFAULT_SUBNET, RUN, STATE, SUBNET_VARIABLE, Lab, LabError
 
@@ -26,6 +26,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         if options.command == "keep":
             return machines.keep(Lab.existing(options.subnet).machine(options.machine))
+        if options.command == "up" and options.install_packages:
+            install_packages()
         demand(root=options.command != "ssh")
         return int(options.act(options, say) or 0)
     except LabError as error:
@@ -157,6 +159,7 @@ def _parser() -> argparse.ArgumentParser:
         return sub
 
     up = command("up", _up, "Make and boot the machines; does what is missing when called again.")
+    up.add_argument("--install-packages", action="store_true", help="install missing Debian packages on this host")
     up.add_argument("--nodes", type=int, default=3, help="node1 to nodeN, beside monitor (default 3)")
     up.add_argument("--data-mb", type=int, default=2048, help="size of each machine's data disk (default 2048)")
     up.add_argument("--suite", default=SUITE, help=f"Debian release (default {SUITE})")

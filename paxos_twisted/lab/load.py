@@ -5,7 +5,7 @@ can be brought to rest and set going again, and hand over what was recorded sinc
 """
 
 from array import array
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from random import Random
 from typing import Any, Final
@@ -14,7 +14,7 @@ from paxos_twisted_client.connection import CAUSES
 from paxos_twisted_client.options import Patience
 from paxos_twisted_client.pool import Pool
 from paxos_twisted_client.session import OK, REFUSED, Request
-from paxos_twisted_client.statistics import summarize
+from paxos_twisted_client.statistics import GapMeter, summarize
 from paxos_twisted_client.target import FIRST, ROUND_ROBIN, starts
 from twisted.internet.defer import Deferred, DeferredList
 
@@ -89,6 +89,8 @@ class Load:
         """What happened since the last `take`."""
         self.guests: Sequence[Calls] = ()
         """Of clients on other machines, see `join`."""
+        self.watchers: list[Callable[[_Client, Request], object]] = []
+        """Callbacks for each completed request."""
         self.read_types = app.state_machine().read_types
         patience = Patience(request_s=REQUEST_S, read_s=read_s or Patience().read_s)
         shared, addresses = world.config.shared, [node.address for node in world.config.nodes]
@@ -118,7 +120,7 @@ class Load:
     @property
     def is_done(self) -> bool:
         """Whether every client has made all its requests, and each has ended."""
-        return all(client.made == self.requests and not client.open for client in self.clients)
+        return all(client.made == self.requests and not client.under_way for client in self.clients)
 
     @property
     def calls(self) -> list[Calls]:
@@ -231,6 +233,8 @@ class Load:
 class _Client:
     def __init__(self, load: Load, process: int, pool: Pool, outstanding: int) -> None:
         self.pool = pool
+        self.pools: Sequence[Pool] = (pool,)
+        self.gap = GapMeter()
         self.outstanding = outstanding
         self.name = str(process + 1)
         self.calls = Calls(self.name)
@@ -238,7 +242,7 @@ class _Client:
         """Of all answers; audits do not count."""
         self.longest_ns = 0
         self.made = 0
-        self.open = 0
+        self.under_way = 0
         self.in_doubt = False
         self._load = load
         self._process = process
@@ -248,10 +252,10 @@ class _Client:
 
     @property
     def is_done(self) -> bool:
-        return self.made == self._load.requests and not self.open
+        return self.made == self._load.requests and not self.under_way
 
     def go_on(self) -> None:
-        for _ in range(self.outstanding - self.open - len(self._thinking)):
+        for _ in range(self.outstanding - self.under_way - len(self._thinking)):
             self._ask()
 
     def cancel(self) -> None:
@@ -282,7 +286,7 @@ class _Client:
             self._submit(load.users.draw(load.rng.random, load.habits, self._process))
 
     def _submit(self, op: Any, done: "Deferred[Request] | None" = None) -> None:
-        self.open += 1
+        self.under_way += 1
 
         def on_done(request: Request) -> None:
             self._on_done(request, is_audit=done is not None)
@@ -290,14 +294,18 @@ class _Client:
                 done.callback(request)
 
         request = self._session.submit(op, on_done)
+        self.gap.begin(request.started_ns)
         self.calls.invoked((request.client, request.seq), request.started_ns)
         self._load.history.invoke(self._process, request.client, request.seq, op, request.started_ns)
 
     def _on_done(self, request: Request, *, is_audit: bool) -> None:
         load = self._load
-        self.open -= 1
+        self.under_way -= 1
         waited_ns = self._record(request)
         if request.outcome == OK:
+            self.gap.answered(request.finished_ns)
+            if not self.under_way:
+                self.gap.end()
             load.answered += 1
             load.reads += request.command is None
             if type(request.op) in load.read_types:
@@ -306,6 +314,7 @@ class _Client:
                 self.rtts_ns.append(request.finished_ns - request.started_ns)
                 self.longest_ns = max(self.longest_ns, waited_ns)
         else:
+            self.gap.failed(request.finished_ns)
             if request.outcome == REFUSED:
                 load.refused += 1
             else:
@@ -313,6 +322,8 @@ class _Client:
                 self.in_doubt = True
             if self._session.is_expired and request.client == self._session.client:
                 self._session = self.pool.renew(self._session)  # late copies of the old one are refused as expired
+        for watcher in load.watchers:
+            watcher(self, request)
         if load.is_resting:
             self._check_idle()
         elif load.think_s:
@@ -345,7 +356,7 @@ class _Client:
         self._thinking.add(call)
 
     def _check_idle(self) -> None:
-        if not self.open:
+        if not self.under_way:
             idle, self._idle = self._idle, []
             for done in idle:
                 done.callback(None)

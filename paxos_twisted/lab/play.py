@@ -63,6 +63,9 @@ class Show:
     is_detailed = False
     """Whether it wants to see the nodes after each step."""
 
+    async def attach(self, load: Load) -> None:
+        """Start observing the clients, before they send their first request."""
+
     def doing(self, what: str) -> contextlib.AbstractContextManager[object]:
         """Something that takes a moment."""
         return contextlib.nullcontext()
@@ -136,6 +139,7 @@ class Play:
         if clients:
             each = f", {self.load.requests:,} requests each" if self.load.requests else ""
             self.show.done(f"{clients} clients of the {application}{each}")
+        await self.show.attach(self.load)
         self.load.run()
         return self.load
 

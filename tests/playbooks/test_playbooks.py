@@ -114,10 +114,10 @@ def test_the_playbooks_have_the_settings_of_cluster_yml_as_they_are_declared() -
     described, defaults = options("cluster"), read(ANSIBLE / "roles/cluster/defaults/main.yml")
     template = (ANSIBLE / "roles/cluster/templates/cluster.yml.j2").read_text()
     shared = load(ANSIBLE / "filter_plugins/paxos.py").SHARED
-    assert {*shared, "pages"} == keys_of(ClusterFile).keys()
+    assert {*shared, "pages", "bench_metrics_port"} == keys_of(ClusterFile).keys()
     for place, key in every_key(ClusterFile):
         name, _, below = place.partition(".")
-        if key.is_required or name == "nodes[]":
+        if key.is_required or name in ("nodes[]", "bench_metrics_port"):  # The latter is in the bankclient role.
             continue
         assert f"\n{name}: {{{{ cluster_{name} " in template
         option = described[f"cluster_{name}"]
@@ -169,7 +169,7 @@ def test_nothing_is_destroyed_without_being_asked_for() -> None:
 def test_an_unknown_scenario_is_told_with_those_there_are() -> None:
     words = ("-i", "inventories/virtual", "failover_test.yml", "-e", "crash_test_scenarios=leader-kiled")
     output = " ".join(run(program("ansible-playbook"), *words, code=2).split())
-    assert "There is no scenario leader-kiled. There are one-client," in output
+    assert "Unknown scenario leader-kiled. Choose from one-client," in output
 
 
 def test_deploy_names_all_its_tags() -> None:

@@ -17,6 +17,7 @@ import ssl
 import subprocess
 import sys
 import threading
+import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
@@ -24,10 +25,13 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import nullcontext
 from itertools import product
 from pathlib import Path
+from string import Template
+from urllib.parse import urlencode
 
 import msgspec
 import pytest
 from grafana_repository import serve_repository
+from monitoring.expressions import of_dashboards
 from paxos_twisted_client import connect
 from test_inventory_checks import load
 from virtual import host, image, machine, network
@@ -210,6 +214,7 @@ def test_deploy_serves_and_a_second_run_changes_nothing(run: Run) -> None:
     first = run(*playbook("deploy"))
     assert "all nodes agree" in first
     assert "Skipping Grafana: monitor cannot download" in first
+    assert re.search(r"Leader: +node\d.*http://10.79.79.100:9090.*Grafana:.*bankclient --bench", first, re.DOTALL)
     second = recap(run(*playbook("deploy")))
     assert {name: row["changed"] for name, row in second.items()} == dict.fromkeys(second, 0)
 
@@ -517,21 +522,57 @@ def test_another_version_comes_and_goes_under_load(run: Run, versions: Versions)
         assert run("./paxoslab", "ssh", "node1", status).count('"version": "0.3.0"') == count
 
 
+def empty_panels(metric_pattern: str, since: float) -> set[str]:
+    """Return the panels that use a matching metric and have had no data in the deployed Prometheus since `since`."""
+    expressions = [entry for entry in of_dashboards() if re.search(metric_pattern, entry.expr)]
+    assert expressions
+    empty = set()
+    for entry in expressions:
+        query = Template(entry.expr).substitute(cluster="virtual", node=".*", __rate_interval="4s")
+        form = urlencode({"query": query, "start": since, "end": time.time(), "step": 0.5}).encode()
+        with urllib.request.urlopen("http://10.79.79.100:9090/api/v1/query_range", form, timeout=60) as response:
+            result = json.load(response)["data"]["result"]
+        if all(value == "NaN" for series in result for _, value in series["values"]):
+            empty.add(entry.where)
+    return empty
+
+
+def test_benchmark_without_options_fills_the_dashboard(run: Run) -> None:
+    started = time.time() + 5  # Exclude samples from the previous test's load.
+    for _ in range(10):  # Scrapes can time out on a busy host.
+        run("./paxoslab", "ssh", "monitor", "bankclient --bench")
+        if time.time() > started and not empty_panels("bankclient_(?!failover)", started):
+            return
+    assert not empty_panels("bankclient_(?!failover)", started)
+
+
 def test_the_leader_is_killed_and_cut_off(run: Run, tmp_path: Path) -> None:
     wanted = ["one-client", "three-clients", "lossy-clients", "leader-killed-lab", "leader-cut-off", "power-cut"]
     scenarios = f"crash_test_scenarios={','.join(wanted)}"
+    started = time.time() + 5  # Exclude samples from the previous test's load.
     output = run(*playbook("failover_test", "-e", scenarios, "-e", f"crash_test_folder={tmp_path}"))
     assert "violation" not in output
     report = json.loads((tmp_path / "report.json").read_text())
     judged = {one["name"]: one["verdict"] for one in report["scenarios"]}
     assert judged.keys() == set(wanted)
     assert set(judged.values()) <= {"ok", "missed"}
+    assert output.index("Show the result of one-client") < output.index("Run scenario three-clients (2 of 6)")
+    assert not empty_panels("bankclient_|paxos_failover_", started)
+    assert_archive_has_no_secrets(tmp_path)
 
 
-def test_a_story_is_played_on_machines(run: Run) -> None:
+def assert_archive_has_no_secrets(directory: Path) -> None:
+    """Archive `directory`, following symlinks as `zip -r` does, and search it for keys and tokens."""
+    archive = subprocess.run(["tar", "-chf", "-", "-C", directory, "."], capture_output=True, check=True).stdout
+    assert b"report.json" in archive
+    assert not re.findall(rb'PRIVATE KEY|token": ?"|_TOKEN=|machines\.json|grafana-admin-password', archive)
+
+
+def test_a_story_is_played_on_machines(run: Run, tmp_path: Path) -> None:
     """The same one as on processes. Ansible tells the program how to reach them."""
     words = ("soak", "--rounds", "2", "--kind", "kill leader", "--kind", "deaf leader")
-    output = run("paxoscluster", *words, "--inventory", "inventories/virtual", "--output", "json")
+    output = run("paxoscluster", *words, "--inventory", "inventories/virtual", "--output", "json", f"--dir={tmp_path}")
+    assert_archive_has_no_secrets(tmp_path)
     assert json.loads(output)["facts"]["nodes"] == "3, each on a machine of its own"
 
 
@@ -568,7 +609,7 @@ def test_a_program_with_a_bug_is_found_out(run: Run, tmp_path: Path) -> None:
     words = ("-e", "crash_test_scenarios=lossy-clients", "-e", f"crash_test_folder={tmp_path / 'run'}")
     output = run(*playbook("failover_test", *words), code=2)
     assert "✗ each request took effect once" in output
-    assert "A property was violated" in output
+    assert "A check failed" in output
 
 
 def test_destroy_leaves_nothing_of_ours_and_takes_nothing_of_others(run: Run) -> None:

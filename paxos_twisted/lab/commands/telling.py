@@ -178,9 +178,10 @@ def made(
     if inventory is not None:
         if world == SIMULATED:
             raise click.UsageError("--inventory names real machines, and --world simulated does not: leave one out")
-        prepare_machines(inventory, folder)
-        with Machines(folder) as machines:
-            yield machines
+        with tempfile.TemporaryDirectory(prefix="paxos-failover-") as work_dir:
+            prepare_machines(inventory, Path(work_dir))
+            with Machines(Path(work_dir), folder) as machines:
+                yield machines
         return
     if world == SIMULATED:
         yield Simulated(seed, folder, f=f, cluster=name, **about)

@@ -19,6 +19,7 @@ from io import BufferedRWPair
 from pathlib import Path
 from typing import Any, Final
 
+from paxos_twisted.address import Address, parse_address
 from paxos_twisted.portability import tune_keepalive
 
 UNIT: Final = "paxosnode.service"
@@ -41,12 +42,13 @@ GONE_S: Final = 20.0
 Lines = BufferedRWPair
 
 
-def serve(port: int, token: str) -> None:
+def serve(address: Address, token: str) -> None:
     """Take orders until the connection ends."""
     NO_RESTART.parent.mkdir(parents=True, exist_ok=True)
     NO_RESTART.write_text("[Service]\nRestart=no\n")
     run("systemctl", "daemon-reload")
-    with socket.create_server(("", port)) as server:
+    family = socket.getaddrinfo(address.host, address.port)[0][0]
+    with socket.create_server((address.host, address.port), family=family) as server:
         notify("READY=1")
         server.settimeout(WAIT_S)
         while True:
@@ -118,7 +120,7 @@ def strike(kind: str, options: Mapping[str, Any]) -> None:
     elif kind == "full":
         fill_disk()
     else:  # nothing but the ports of the cluster: ssh and we go on
-        ways = ["input", "output"] if options.get("way", "both") == "both" else [f"{options['way']}put"]
+        ways = {"both": ["input", "output"], "in": ["input"], "out": ["output"]}[options.get("way", "both")]
         run("nft", "--file", "-", text=rules(ways, options["ports"], int(options.get("lost", 1000))))
 
 
@@ -197,4 +199,4 @@ if __name__ == "__main__":
     if sys.argv[1] == "mend":
         leave()
     else:
-        serve(int(sys.argv[1]), os.environ["CRASH_TOKEN"])
+        serve(parse_address(sys.argv[1]), os.environ["PAXOS_AGENT_TOKEN"])

@@ -64,20 +64,27 @@ class Plan(msgspec.Struct, forbid_unknown_fields=True):
     power_cut: list[str] = []
     """A command of this machine that cuts the power of `{}`; empty: nothing can."""
     power_on: list[str] = []
+    relay: str = ""
+    """The host:port of the metrics relay, or "" if there is none."""
+    relay_token: str = ""
 
 
 class Machines(Live):
     """See `paxos_twisted.lab.world.World`. As a context manager it leaves nothing broken."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, work_dir: Path, folder: Path) -> None:
         """Connect to the agents.
+
+        Args:
+            work_dir: The private directory with `cluster.yml`, `machines.json` and the credentials.
+            folder: The directory for results. Users share it, so it must not contain or link to credentials.
 
         Raises:
             ClusterError: one does not answer.
         """
-        super().__init__(load(folder / "cluster.yml"), folder, NODE_S)
-        self._plan = msgspec.json.decode((folder / "machines.json").read_bytes(), type=Plan)
-        self._agents = {node: _Agent(place, self._plan) for node, place in self._plan.agents.items()}
+        super().__init__(load(work_dir / "cluster.yml"), folder, NODE_S)
+        self.plan = msgspec.json.decode((work_dir / "machines.json").read_bytes(), type=Plan)
+        self._agents = {node: _Agent(place, self.plan) for node, place in self.plan.agents.items()}
         self._still: dict[NodeId, str] = {}
         """Nodes that cannot answer, and why."""
         ahead_ns = date_ns(0)
@@ -94,7 +101,7 @@ class Machines(Live):
     ) -> None:
         for node, why in self._still.items():
             if why == POWER:
-                self._power(self._plan.power_on, node)
+                self._power(self.plan.power_on, node)
         for agent in self._agents.values():
             agent.close()
 
@@ -122,7 +129,7 @@ class Machines(Live):
 
     def cannot(self, fault: Fault) -> str:
         """See `World`."""
-        if fault.kind == POWER and not self._plan.power_cut:
+        if fault.kind == POWER and not self.plan.power_cut:
             return "nothing here can cut the power (crash_test_power_cut)"
         if fault.kind == FULL and not all(agent.about["has_small_disk"] for agent in self._agents.values()):
             return "not every node has a small disk of its own for its data, and no other is filled"
@@ -137,7 +144,7 @@ class Machines(Live):
             await deferToThread(self.order, fault)
         elif fault.kind == POWER:
             for node in fault.nodes:
-                await deferToThread(self._power, self._plan.power_cut, node)
+                await deferToThread(self._power, self.plan.power_cut, node)
         else:
             ports = sorted({node.address.port for node in self.config.nodes})
             order = {"do": "strike", "kind": fault.kind, "options": {**fault.options, "ports": ports}}
@@ -158,7 +165,7 @@ class Machines(Live):
             await deferToThread(partial(self.order, blow.fault, is_over=True))
         elif kind == POWER:
             for node in nodes:
-                await deferToThread(self._power, self._plan.power_on, node)
+                await deferToThread(self._power, self.plan.power_on, node)
         elif kind != HANDOVER:
             await self._agents_do({node: {"do": "mend"} for node in nodes})
         for node in nodes:
@@ -187,7 +194,7 @@ class Machines(Live):
             "paxos-twisted": paxos_twisted.__version__,
             "engine": shared.engine,
             "application": shared.application,
-            **{self._plan.hosts[node]: agent.about["text"] for node, agent in self._agents.items()},
+            **{self.plan.hosts[node]: agent.about["text"] for node, agent in self._agents.items()},
             "nodes": f"{len(self.config.members)}, each on a machine of its own",
         }
 
@@ -197,23 +204,24 @@ class Machines(Live):
         return {node: await answer for node, answer in answers.items()}
 
     def _power(self, command: Sequence[str], node: NodeId) -> None:
-        words = [word.replace("{}", self._plan.hosts[node]) for word in command]
+        words = [word.replace("{}", self.plan.hosts[node]) for word in command]
         done = subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
         if done.returncode:
             raise ClusterError(f"{' '.join(words)}: {done.stderr.strip()}")
 
 
-def prepare_machines(inventory: Path, folder: Path) -> None:
-    """Let Ansible, which knows how to reach them, start the agents, and write into `folder` where they are.
+def prepare_machines(inventory: Path, work_dir: Path) -> None:
+    """Start the agents with Ansible, and write their addresses and the credentials to `work_dir`.
 
     Raises:
         ClusterError: it cannot. Ansible has said why.
     """
     playbooks = Path(paxos_twisted.__file__).parents[1] / "ansible"
-    words = ["ansible-playbook", "--inventory", str(inventory.absolute()), "failover_test.yml", "--tags", "prepare"]
+    words = ["ansible-playbook", "--inventory", str(inventory.absolute()), "failover_test.yml"]
+    variables = {"crash_test_agents_dir": str(work_dir.absolute())}
     try:
         done = subprocess.run(
-            [*words, "--extra-vars", json.dumps({"crash_test_folder": str(folder.absolute())})],
+            [*words, "--extra-vars", json.dumps(variables)],
             cwd=playbooks,
             stdout=sys.stderr,
             check=False,

@@ -79,7 +79,7 @@ SITUATIONS: Final[Mapping[str, Situation]] = {
     ),
     "power-cut": Situation("The leader's machine loses its power", "cut power", (1, 1), SILENCE),
 }
-"""By name, in the order in which they are played. A machine that had no power has lost its agent: that comes last."""
+"""The scenarios by name, in execution order. Power loss comes last because it breaks Ansible's SSH connections."""
 
 
 def titled(one: Situation, engine: str) -> str:

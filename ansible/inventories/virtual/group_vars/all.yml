@@ -12,6 +12,7 @@ grafana_install_method: auto
 # How failover_test.yml cuts the power of a machine, and switches it on again.
 crash_test_power_cut: "{{ lab_command + ['power-cut', '{}'] }}"
 crash_test_power_on: "{{ lab_command + ['boot', '{}'] }}"
+lab_ssh: "{{ playbook_dir }}/paxoslab{{ '' if lab_subnet == '10.77.0.0/24' else ' --subnet ' ~ lab_subnet }} ssh"
 lab_command: >-
   {{ ([] if lookup('ansible.builtin.pipe', 'id -u') == '0' else ['sudo', '--non-interactive'])
      + [playbook_dir ~ '/paxoslab', '--subnet', lab_subnet] }}

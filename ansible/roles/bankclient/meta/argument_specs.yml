@@ -1,8 +1,11 @@
 ---
 argument_specs:
   main:
-    short_description: The programs of clients (bankclient, kvclient …) and paxosctl, ready to use.
+    short_description: Configure the client programs and paxosctl.
     options:
       bankclient_user:
         type: str
-        description: Who may use the cluster from this host, beside root. The account must exist. Default is who deploys.
+        description: Existing account that owns the operator certificate on this host.
+      bankclient_metrics_port:
+        type: int
+        description: Port on which a running benchmark exports its metrics to Prometheus.

@@ -2,7 +2,7 @@
 galaxy_info:
   role_name: bankclient
   author: Paxos-Twisted
-  description: The programs bankclient and paxosctl, ready to use
+  description: Configure the client programs and paxosctl
   license: Apache-2.0
   min_ansible_version: "2.19"
   platforms:

@@ -1,5 +1,5 @@
 ---
-- name: Write a certificate for whoever deploys
+- name: Install the operator certificate
   ansible.builtin.import_role:
     name: cluster
     tasks_from: files

@@ -1,5 +1,5 @@
 ---
-- name: Write the configuration, and a certificate for whoever deploys
+- name: Install the client configuration and the operator certificate
   ansible.builtin.import_role:
     name: cluster
     tasks_from: files
@@ -7,10 +7,9 @@
     cluster_files: "{{ bankclient_folders + bankclient_certificate + bankclient_settings }}"
   when: not ansible_check_mode or cluster_release.release in cluster_machine.facts.programs.complete
 
-- name: Ask something harmless
+- name: Send a read request
   ansible.builtin.command:
     argv: "{{ ['/usr/local/bin/' ~ cluster_client[0], '--config', cluster_client_config, '--timeout', '10s'] + bankclient_questions[cluster_application] }}"
-  register: bankclient_answer
   changed_when: false
   when: not ansible_check_mode and cluster_application in bankclient_questions
   tags: [verify]

@@ -1,5 +1,5 @@
 ---
-# What a client asks to see whether it is served. Nothing is changed by it, and an empty store has an answer, too.
+# A read request for each application that also succeeds on empty state.
 bankclient_questions:
   bank: [balance, "0"]
   kv: [list, deploy]
@@ -14,7 +14,9 @@ bankclient_folders:
   - {path: "{{ cluster_client_certs }}"}
 bankclient_settings:
   - path: "{{ cluster_client_config }}"
-    content: "{{ lookup('ansible.builtin.template', 'roles/cluster/templates/cluster.yml.j2') }}"
+    content: |
+      {{ cluster_config_content | trim }}
+      bench_metrics_port: {{ bankclient_metrics_port }}
     validate: "{{ cluster_home }}/bin/paxosctl config check %s --as {{ cluster_client_config }}"
   - path: /etc/profile.d/paxos-twisted.sh
     content: |

@@ -1,25 +1,28 @@
 ---
 argument_specs:
   main:
-    short_description: Makes machines breakable, for stories that break them.
+    short_description: Inject faults into a deployed cluster and check its guarantees.
     options:
       crash_test_scenarios:
         type: str
-        description: Names of scenarios, separated by commas, or all. They stand in paxos_twisted/lab/stories/crash_tests.py.
+        description: Comma-separated scenario names, or all.
       crash_test_folder:
         type: path
-        description: Folder on the controller for the report.
+        description: Report directory on the controller.
       crash_test_port:
         type: int
-        description: Where the agents on the nodes listen for the controller.
+        description: Port of the fault injection agent on each node.
       crash_test_power_cut:
         type: list
         elements: str
-        description: Command on the controller that cuts a machine's power at once; {} stands for the host. Empty where nothing can.
+        description: Controller command that powers off a host, with {} for its name. If empty, the power loss scenario is skipped.
       crash_test_power_on:
         type: list
         elements: str
-        description: Command on the controller that switches it on again.
+        description: Controller command that powers the host on again.
       crash_test_strict_times:
         type: bool
-        description: Let the run fail also when an outage was longer than promised. On a busy machine it may be, whatever the cluster does.
+        description: Also fail if an outage exceeds its limit, which can happen on any busy host.
+      crash_test_agents_dir:
+        type: path
+        description: Only start the agents, and write their addresses to this private directory. Used by paxoscluster --inventory.

@@ -2,7 +2,7 @@
 galaxy_info:
   role_name: crash_test
   author: Paxos-Twisted
-  description: Makes machines breakable, for stories that break them
+  description: Inject faults into a deployed cluster and check its guarantees
   license: Apache-2.0
   min_ansible_version: "2.19"
   platforms:

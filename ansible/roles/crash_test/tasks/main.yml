@@ -1,78 +1,84 @@
 ---
-- name: Name this run
-  ansible.builtin.set_fact:
-    crash_test_place: "{{ crash_test_folder }}"
-    crash_test_token: "{{ lookup('ansible.builtin.password', '/dev/null', length=32, chars=['ascii_letters', 'digits']) }}"
-  run_once: true
+- name: Run the preflight checks
+  ansible.builtin.import_tasks: preflight.yml
 
-- name: Make the machines breakable
-  when: inventory_hostname in groups['paxosnodes']
-  block:
-    - name: Look at the machine
-      paxos_facts:
-        unit: "{{ crash_test_unit }}"
-        packages: [nftables]
-      register: cluster_machine  # noqa: var-naming[no-role-prefix]
-
-    - name: Install what cuts networks
-      ansible.builtin.import_role:
-        name: cluster
-        tasks_from: packages
-      vars:
-        cluster_packages: [nftables]
-
-    - name: Mend what an earlier test may have left
-      ansible.builtin.systemd_service:
-        name: "{{ crash_test_unit }}"
-        state: stopped
-      register: crash_test_stopped
-      failed_when: crash_test_stopped is failed and 'Could not find' not in crash_test_stopped.msg
-      when: cluster_machine.facts.unit.exists
-
-    - name: Start an agent that breaks the machine, and mends it when we are gone
-      ansible.builtin.command:
-        argv:
-          - systemd-run
-          - --unit={{ crash_test_unit }}
-          - --collect
-          - --quiet
-          - --service-type=notify
-          - --setenv=CRASH_TOKEN={{ crash_test_token }}
-          - --property=ExecStopPost={{ crash_test_agent | join(' ') }} mend
-          - "{{ crash_test_agent[0] }}"
-          - "{{ crash_test_agent[1] }}"
-          - "{{ crash_test_agent[2] }}"
-          - "{{ crash_test_port }}"
-      changed_when: false
-      no_log: true
-
-- name: Write down here how they are reached
+# Users share the report directory, so credentials and tokens go here instead.
+- name: Create a private work directory
+  ansible.builtin.tempfile:
+    state: directory
+    prefix: paxos-failover-
+  register: crash_test_temporary
   become: false
   delegate_to: localhost
   run_once: true
+
+- name: Run the test
   block:
-    - name: Make the folder of this run
-      ansible.builtin.file:
-        path: "{{ crash_test_place }}"
-        state: directory
-        mode: "0755"
+    - name: Prepare the hosts
+      ansible.builtin.import_tasks: prepare.yml
 
-    - name: Write the configuration of clients
-      ansible.builtin.template:
-        src: roles/cluster/templates/cluster.yml.j2
-        dest: "{{ crash_test_place }}/cluster.yml"
-        mode: "0644"
-
-    - name: Lend it our certificate
-      ansible.builtin.file:
-        src: "{{ cluster_certs }}"
-        dest: "{{ crash_test_place }}/certs"
-        state: link
-      when: cluster_security == 'tls'
-
-    - name: Write where the agents are
-      ansible.builtin.copy:
-        content: "{{ crash_test_machines | to_json }}"
-        dest: "{{ crash_test_place }}/machines.json"
-        mode: "0600"
+    - name: Start the client metrics relay
+      ansible.builtin.command:
+        cmd: sh
+        stdin: "{{ lookup('ansible.builtin.template', 'start-service.sh.j2') }}"
+      vars:
+        crash_test_unit: paxos-metrics-relay.service
+        crash_test_secret: PAXOS_RELAY_TOKEN={{ crash_test_relay_token }}
+        crash_test_command: >-
+          --service-type=exec --property=DynamicUser=yes
+          {{ crash_test_python }} -m paxos_twisted.lab.machines.relay {{ crash_test_relay | quote }}
+      changed_when: false
+      failed_when: false  # Each scenario prints a warning if it cannot reach the relay.
+      become: true
       no_log: true
+      when: inventory_hostname == crash_test_relay_host
+
+    - name: Run the scenarios
+      ansible.builtin.include_tasks: scenario.yml
+      loop: "{{ crash_test_selected.stdout_lines }}"
+      loop_control:
+        loop_var: crash_test_scenario
+        extended: true
+
+  always:
+    - name: Write the report
+      ansible.builtin.command:
+        argv: >-
+          {{ crash_test_runner + ['report', crash_test_work_dir, crash_test_report_path] + crash_test_selected.stdout_lines
+             + (['--strict'] if crash_test_strict_times | bool else []) }}
+      register: crash_test_report
+      changed_when: true
+      failed_when: false
+      become: false
+      delegate_to: localhost
+      run_once: true
+
+    - name: Remove the work directory
+      ansible.builtin.file:
+        path: "{{ crash_test_temporary.path }}"
+        state: absent
+      become: false
+      delegate_to: localhost
+      run_once: true
+
+    - name: Stop the client metrics relay
+      ansible.builtin.systemd_service:
+        name: paxos-metrics-relay.service
+        state: stopped
+      failed_when: false  # It exits by itself when idle.
+      ignore_unreachable: true
+      become: true
+      when: inventory_hostname == crash_test_relay_host
+
+    - name: Show the results
+      ansible.builtin.debug:
+        msg: |-
+          {{ crash_test_report.stdout }}
+          {{ crash_test_report.stderr }}
+      run_once: true
+
+- name: Fail unless every check passed
+  ansible.builtin.fail:
+    msg: A check failed, or a scenario could not be run. See {{ crash_test_report_path }}/report.md
+  when: crash_test_report.rc != 0
+  run_once: true

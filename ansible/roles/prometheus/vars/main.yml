@@ -5,7 +5,7 @@ prometheus_is_installed: "{{ prometheus_state.installed and prometheus_alertmana
 prometheus_directory: /etc/prometheus{{ '' if prometheus_is_managed else '/paxos' }}
 prometheus_rule_files: "{{ query('ansible.builtin.fileglob', prometheus_files ~ '/rules/*.yml') | map('basename') | sort }}"
 # Each name has a template, targets-NAME.yml.j2.
-prometheus_target_names: "{{ ['paxosnode', 'machine'] + (['alertmanager'] if prometheus_is_managed else []) }}"
+prometheus_target_names: "{{ ['paxosnode', 'machine', 'bankclient'] + (['alertmanager'] if prometheus_is_managed else []) }}"
 prometheus_config_text: >-
   {{ lookup('ansible.builtin.file', prometheus_files ~ '/prometheus.yml')
      | regex_replace('(certs|rules|targets)/', prometheus_directory ~ '/\1/') }}

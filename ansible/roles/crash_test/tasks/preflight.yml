@@ -1,0 +1,21 @@
+---
+- name: List the selected scenarios
+  ansible.builtin.command:
+    argv: "{{ crash_test_runner + ['list', crash_test_scenarios] }}"
+  register: crash_test_selected
+  changed_when: false
+  failed_when: false
+  check_mode: false
+  become: false
+  delegate_to: localhost
+  run_once: true
+
+- name: Validate the options
+  ansible.builtin.fail:
+    msg: >-
+      {% if crash_test_selected.rc != 0 %}{{ crash_test_selected.stdout or
+         'Cannot run the test with ' ~ ansible_playbook_python ~ ' (' ~ crash_test_selected.stderr_lines[-1:] | join
+         ~ '). Run `make setup` and activate .venv.' }}{% else %}The failover test injects real faults into every node, so it supports
+      neither --check nor a --limit that excludes a node.{% endif %}
+  when: crash_test_selected.rc != 0 or ansible_check_mode or groups['paxosnodes'] is not subset(ansible_play_hosts)
+  run_once: true

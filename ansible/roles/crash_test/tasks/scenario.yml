@@ -1,0 +1,17 @@
+---
+- name: Start the agents
+  ansible.builtin.import_tasks: agents.yml
+
+- name: Run scenario {{ '%s (%d of %d)' | format(crash_test_scenario, ansible_loop.index, ansible_loop.length) }}
+  ansible.builtin.command:
+    argv: "{{ crash_test_runner + ['run', crash_test_work_dir, crash_test_report_path, crash_test_scenario] }}"
+  register: crash_test_result
+  changed_when: true
+  become: false
+  delegate_to: localhost
+  run_once: true
+
+- name: Show the result of {{ crash_test_scenario }}
+  ansible.builtin.debug:
+    msg: "{{ crash_test_result.stdout | trim }}"
+  run_once: true
