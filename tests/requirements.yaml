@@ -648,21 +648,27 @@
   kind: M
   says: "Container image built from a Dockerfile, entry point is the server, extra arguments at the end of `docker run`"
   tests:
-    - tests/docker
+    - tests/docker/test_docker_files.py
+  lab:
+    - tests/docker/readme_in_containers.py::test_docker_run_cluster_survives_leader_kill
   documents:
     - docker/README.md
 - id: L5-105
   kind: M
   says: "User-defined container network with its own subnet and a fixed address per node"
   tests:
-    - tests/docker
+    - tests/docker/test_docker_files.py
+  lab:
+    - tests/docker/readme_in_containers.py::test_docker_run_cluster_survives_leader_kill
   documents:
     - docker/README.md
 - id: L5-106
   kind: M
   says: "Attach to a node's standard streams"
   tests:
-    - tests/docker
+    - tests/docker/test_docker_files.py
+  lab:
+    - tests/docker/readme_in_containers.py::test_docker_run_cluster_survives_leader_kill
   documents:
     - docker/README.md
 - id: L5-107

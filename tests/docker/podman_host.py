@@ -45,7 +45,7 @@ START_SERVICE = f"""
 findmnt -rno TARGET | grep -E '^/(run/netns|var/lib/paxos-lab)/' | xargs -r umount --lazy --no-mtab || true
 mount -t tmpfs tmpfs /run
 mount -t tmpfs tmpfs /dev/shm
-mount --bind storage /var/lib
+mount -t tmpfs tmpfs /var/lib
 ip link set lo up
 exec catatonit -- podman system service --time 0 unix://{SOCKET}
 """
@@ -159,8 +159,8 @@ def import_images(host: PodmanHost, python_image: str, prometheus_image: str) ->
 
 @contextmanager
 def start_host(directory: Path) -> Iterator[PodmanHost]:
-    """Run Podman in new network, mount and PID namespaces, with all of its state in `directory`."""
-    for name in ("bin", "home", "storage"):
+    """Run Podman in private namespaces, with its configuration in `directory` and its storage in memory."""
+    for name in ("bin", "home"):
         (directory / name).mkdir()
     create_checkout(directory / "checkout")
     shutil.copy(find_compose(), directory / "bin")
