@@ -23,6 +23,9 @@ PACKAGES = {
 }
 """Commands that we call, and the Debian packages that bring them."""
 
+DEBIAN_KEYRING = Path("/usr/share/keyrings/debian-archive-keyring.gpg")
+"""The keys that sign the image's packages. Ubuntu neither installs nor trusts them by default."""
+
 
 def demand(*, root: bool = True) -> None:
     """Check that we may and can.
@@ -50,7 +53,10 @@ def demand(*, root: bool = True) -> None:
 
 def missing_packages() -> list[str]:
     """Return the Debian packages that the lab needs and this host lacks."""
-    return sorted({package for command, package in PACKAGES.items() if not find(command)})
+    missing = {package for command, package in PACKAGES.items() if not find(command)}
+    if not DEBIAN_KEYRING.exists():
+        missing.add("debian-archive-keyring")
+    return sorted(missing)
 
 
 def install_packages() -> None:

@@ -11,7 +11,7 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
-from virtual.host import remove_tree, run, stream
+from virtual.host import DEBIAN_KEYRING, remove_tree, run, stream
 from virtual.plan import CACHE, LOGIN
 
 SUITE = "bookworm"
@@ -108,7 +108,7 @@ def ensure_image(
         log = CACHE / "mmdebstrap.log"
         log.unlink(missing_ok=True)
         options = ["--mode=root", "--variant=minbase", f"--hook-dir={MERGED_USR}", f"--include={include}"]
-        stream(["mmdebstrap", *options, suite, root, mirror], log)
+        stream(["mmdebstrap", f"--keyring={DEBIAN_KEYRING}", *options, suite, root, mirror], log)
         _furnish(root, suite, mirror, security_mirror)
         root.rename(image)
     finally:

@@ -7,7 +7,7 @@ removed without remembering what was made.
 import json
 from pathlib import Path
 
-from virtual.host import run
+from virtual.host import find, run
 from virtual.plan import RUN, Lab, Machine
 
 FORWARDING = Path("/proc/sys/net/ipv4/ip_forward")
@@ -26,6 +26,7 @@ def make_network(lab: Lab) -> None:
     run("ip", "address", "replace", f"{lab.gateway}/24", "dev", lab.bridge)
     run("ip", "link", "set", lab.bridge, "up")
     _let_out(lab)
+    _add_iptables_rules(lab)
 
 
 def remove_network(lab: Lab) -> None:
@@ -35,6 +36,7 @@ def remove_network(lab: Lab) -> None:
     for link in _links(lab):
         run("ip", "link", "delete", link, check=False)
     run("nft", "delete", "table", "ip", lab.table, check=False)
+    _remove_iptables_rules(lab)
 
 
 def restore_forwarding() -> None:
@@ -121,6 +123,34 @@ def _let_out(lab: Lab) -> None:
         }}
     """
     run("nft", "--file", "-", text=rules)
+
+
+def _iptables_rules(lab: Lab) -> list[list[str]]:
+    """Return the FORWARD rules that accept traffic from the lab and the replies to it."""
+    return [
+        ["-i", lab.bridge, "-j", "ACCEPT"],
+        ["-o", lab.bridge, "-m", "conntrack", "--ctstate", "RELATED,ESTABLISHED", "-j", "ACCEPT"],
+    ]
+
+
+def _add_iptables_rules(lab: Lab) -> None:
+    """Exempt the lab from a FORWARD policy of DROP, which Docker and ufw set.
+
+    A packet must pass every table, so accepting it in the lab's own table is not enough. The rules are appended, so
+    that the administrator's explicit rules take precedence.
+    """
+    chain = run("iptables", "--wait", "-S", "FORWARD", check=False) if find("iptables") else ""
+    if "-P FORWARD DROP" not in chain:
+        return
+    for rule in _iptables_rules(lab):
+        if " ".join(rule) not in chain:
+            run("iptables", "--wait", "-A", "FORWARD", *rule)
+
+
+def _remove_iptables_rules(lab: Lab) -> None:
+    if find("iptables"):
+        for rule in _iptables_rules(lab):
+            run("iptables", "--wait", "-D", "FORWARD", *rule, check=False)
 
 
 def _hardware(address: str) -> str:

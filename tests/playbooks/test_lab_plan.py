@@ -70,6 +70,7 @@ def test_an_unknown_machine_is_refused_with_the_known_ones() -> None:
 
 def test_missing_packages_and_missing_root_are_told_together(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(host, "find", lambda command: None if command in ("mmdebstrap", "nft") else "/bin/true")
+    monkeypatch.setattr(host, "DEBIAN_KEYRING", Path(__file__))
     monkeypatch.setattr(host.os, "geteuid", lambda: 1000)
     with pytest.raises(LabError) as refused:
         host.demand()

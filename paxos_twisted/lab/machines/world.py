@@ -130,7 +130,7 @@ class Machines(Live):
     def cannot(self, fault: Fault) -> str:
         """See `World`."""
         if fault.kind == POWER and not self.plan.power_cut:
-            return "nothing here can cut the power (crash_test_power_cut)"
+            return "crash_test_power_cut is not set (in the virtual lab, it requires root or passwordless sudo)"
         if fault.kind == FULL and not all(agent.about["has_small_disk"] for agent in self._agents.values()):
             return "not every node has a small disk of its own for its data, and no other is filled"
         known = (*STILL, CUT, PACKETS, FULL, MESSAGES, HANDOVER)

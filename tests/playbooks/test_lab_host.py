@@ -1,0 +1,67 @@
+"""The virtual lab on typical workstations: Ubuntu, Docker's firewall policy, and sudo with a password."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from test_inventory_checks import ANSIBLE
+from virtual import host
+
+# Two labs are routed through the host. Only the first is exempted from the policy; the second acts as the internet.
+FORWARDING_SCRIPT = """
+import sys
+from virtual import network
+from virtual.host import run
+from virtual.plan import RUN, Lab
+
+run("mount", "-t", "tmpfs", "tmpfs", "/run")
+RUN.mkdir()
+lab, outside = Lab.of("10.201.0.0/24"), Lab.of("10.202.0.0/24")
+network.make_network(outside)
+run("iptables", "-P", "FORWARD", "DROP")
+network.make_network(lab)
+network.make_network(lab)
+network.plug(lab.machines[0])
+network.plug(outside.machines[0])
+probe = "import socket, errno; s = socket.socket(); s.settimeout(10); "
+probe += "print(errno.errorcode[s.connect_ex(('10.202.0.1', 9))])"
+print(run("ip", "netns", "exec", lab.machines[0].netns, sys.executable, "-c", probe), end="")
+network.remove_network(lab)
+print(run("iptables", "-S", "FORWARD"), end="")
+"""
+
+
+def test_debian_keyring_is_required(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(host, "DEBIAN_KEYRING", tmp_path / "missing.gpg")
+    assert "debian-archive-keyring" in host.missing_packages()
+
+
+def test_lab_traffic_passes_a_drop_policy_and_leaves_no_rules() -> None:
+    if not all(map(host.find, ("iptables", "nft", "ip"))) or not host.may_make_namespaces():
+        pytest.skip("requires root, iptables, nftables and iproute2")
+    command = ["unshare", "--mount", "--net", sys.executable, "-B", "-c", FORWARDING_SCRIPT]
+    output = subprocess.check_output(command, cwd=ANSIBLE, text=True)
+    # A refused connection shows that packets were forwarded in both directions.
+    assert output.splitlines() == ["ECONNREFUSED", "-P FORWARD DROP"]
+
+
+@pytest.mark.parametrize("sudo_status", [0, 1])
+def test_power_cut_requires_passwordless_sudo(tmp_path: Path, sudo_status: int) -> None:
+    ansible = Path(sys.executable).with_name("ansible")
+    if not ansible.exists():
+        pytest.skip("requires Ansible")
+    for name, body in {"id": "echo 1000", "sudo": f"exit {sudo_status}"}.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{body}\n")
+        (tmp_path / name).chmod(0o755)
+    result = subprocess.run(
+        [ansible, "-i", "inventories/virtual", "node1", "-m", "debug", "-a", "var=crash_test_power_cut"],
+        cwd=ANSIBLE,
+        env=os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}"},
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        check=True,
+    )
+    assert ("power-cut" if sudo_status == 0 else "[]") in result.stdout
