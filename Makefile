@@ -143,13 +143,13 @@ soak: $(READY) ## kill, freeze and restart real nodes under load (make soak ROUN
 	@$(BIN)/paxoscluster soak --rounds $(ROUNDS)
 
 bench: $(VENV)/.bench $(VENV)/.peers ## our cluster beside etcd, ZooKeeper and PySyncObj (2 minutes: make bench BENCH=--quick)
-	@$(BIN)/python -m benchmarks.versus $(BENCH)
+	@$(BIN)/python -m benchmarks compare $(BENCH)
 
 alone: $(VENV)/.bench ## throughput, round-trip times and CPU per command of our cluster alone
-	@$(BIN)/python -m benchmarks.versus --systems ours --quick
+	@$(BIN)/python -m benchmarks compare --systems ours --quick
 
 engines: $(DEV) ## Multi-Paxos beside EPaxos: conflicts, thrifty sending, five sites on three continents (ENGINES=--quick)
-	@$(BIN)/python -m benchmarks.engines $(ENGINES)
+	@$(BIN)/python -m benchmarks engines $(ENGINES)
 
 $(VENV)/.bench: $(DEV)
 	@$(PIP) install --quiet --group bench

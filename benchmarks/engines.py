@@ -1,6 +1,6 @@
 """`make engines`: Multi-Paxos and EPaxos side by side, at conflicts of many kinds and over wide-area delays.
 
-    python -m benchmarks.engines [--quick] [--only conflicts|wide] [--markdown FILE]
+    python -m benchmarks engines [--quick] [--only conflicts|wide] [--markdown FILE]
 
 *Conflicts*: the same writes on both engines, of which 0 to 100 % go to one key that all clients share; three and five
 nodes, EPaxos with and without thrifty sending. The variants take turns.
@@ -246,7 +246,7 @@ def markdown_of(sheets: Sequence[Sheet]) -> Iterator[str]:
         yield ""
 
 
-@click.command(context_settings={"help_option_names": ["-h", "--help"]})
+@click.command()
 @click.option("--quick", is_flag=True, help="One round of short benches: a look, no figures to quote.")
 @click.option("--only", type=click.Choice(["conflicts", "wide"]), help="One of the two parts.")
 @click.option("--markdown", type=click.Path(dir_okay=False, path_type=Path), help="Write the tables into this file.")
@@ -267,7 +267,3 @@ def main(quick: bool, only: str | None, markdown: Path | None) -> None:
             show_sheet(sheets[-1], console)
     if markdown is not None:
         markdown.write_text("\n".join([f"{here}.", "", *markdown_of(sheets)]) + "\n")
-
-
-if __name__ == "__main__":
-    main()

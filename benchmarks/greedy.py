@@ -1,6 +1,6 @@
 """How long does a modest client wait while a greedy one asks for all that it can get?
 
-    python -m benchmarks.greedy [--engine multipaxos] [--turns 5] [--only lists]
+    python -m benchmarks fairness [--engine multipaxos] [--turns 5] [--only lists]
 
 The greedy client is another user. It has a process of its own, many connections, and always more requests open than the
 node answers. All connections are encrypted, as they are by default. The modest client asks for small things without a
@@ -223,7 +223,3 @@ def main(engine: str, turns: int, only: tuple[str, ...]) -> None:
             for name, greed in kinds.items():
                 table.add_row(name, *beside(connect, greed, turns))
     Console().print(table)
-
-
-if __name__ == "__main__":
-    main()

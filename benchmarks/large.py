@@ -1,7 +1,7 @@
 """A million accounts: does a snapshot disturb, does a node that was away come back, how long do a restart, a backup and
 a restore take?
 
-    python -m benchmarks.large [--accounts 1000000] [--away 1000000] [--seconds 10] [--connections 64]
+    python -m benchmarks large-state [--accounts 1000000] [--away 1000000] [--seconds 10] [--connections 64]
 
 1. The accounts are made with batches. 2. p99 under load, without a snapshot and while every node takes one. 3. A
 follower is killed, the others apply many commands; it comes back under load: how long until it has caught up, and what
@@ -25,12 +25,11 @@ from rich.console import Console
 import paxos_twisted
 from benchmarks.again import once_more_if_broken_off
 from benchmarks.compiled import Bytes, ragged
-from benchmarks.load import LoadError, run_load
+from benchmarks.load import BATCH, LoadError, run_load
 from benchmarks.options import COUNT, LENGTH, directory_option
 from benchmarks.peers.paxos import SeriesSession, series
 from benchmarks.running import deposit, leader_at, scratch, serving
 from benchmarks.sample import Sample
-from benchmarks.targets import BATCH
 from paxos_twisted.lab.local.cluster import LocalCluster
 from paxos_twisted.lab.local.upkeep import paxosctl
 from paxos_twisted.observe.node_api import NodeStatus
@@ -215,7 +214,3 @@ def _restore(console: Console, file: Path, folder: Path) -> None:
         second.wait_ready()
         took = time.monotonic() - began
     _say(console, "restore, until three nodes serve", f"{took:.1f} s", f"{RESTORE_S_MAX:g} s", took <= RESTORE_S_MAX)
-
-
-if __name__ == "__main__":
-    main()

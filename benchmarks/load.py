@@ -29,6 +29,9 @@ FAREWELL_S = 1.0
 KEYS = 1001
 """Accounts, or keys, over which the requests go round."""
 
+BATCH = 8190
+"""Number of transactions per request in batched workloads."""
+
 ANSWERS_PER_S_MAX = 1_000_000
 """More than any system here gives. The memory for their times is not used before they come."""
 

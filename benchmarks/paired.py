@@ -1,8 +1,8 @@
 """One load, all systems running at once, in short turns: how our figures compare with those of the same moment.
 
-    python -m benchmarks.paired [--systems ours,etcd,zookeeper] [--connections 1] [--reads 0] [--turns 40]
+    python -m benchmarks paired [--systems ours,etcd,zookeeper] [--connections 1] [--reads 0] [--turns 40]
 
-`benchmarks.versus` gives each system the machine for itself. What the machine does meanwhile then decides a close race.
+`compare` gives each system the machine for itself. What the machine does meanwhile then decides a close race.
 Here it hits all alike, and the median of the ratios tells more. Whoever has no turn is idle.
 """
 
@@ -18,14 +18,13 @@ from benchmarks.load import Load
 from benchmarks.measure import Measurement, measure
 from benchmarks.options import COUNT, LENGTH, directory_option
 from benchmarks.peers.registry import ALL
-from benchmarks.report import Sheet, show_lines
+from benchmarks.report import VALUES, Sheet, show_lines
 from benchmarks.running import running
 from benchmarks.sample import number
-from benchmarks.targets import CPU, P50, THROUGHPUT, VALUES
 from benchmarks.turn import TROUBLE, WARM_UP
 from benchmarks.versus import chosen
 
-SHOWN: Final = (VALUES[P50], VALUES[CPU], VALUES[THROUGHPUT])
+SHOWN: Final = (VALUES["p50"], VALUES["server CPU"], VALUES["throughput"])
 COLUMNS: Final = ("system", "p50 ms", "server µs", "commands/s", "ours / theirs: p50", "server CPU", "throughput")
 
 
@@ -71,7 +70,3 @@ def main(
         except TROUBLE as error:
             raise click.ClickException(str(error)) from error
     show_lines(Sheet(str(load), COLUMNS, rows_of([system.title for system in subjects], found)), console)
-
-
-if __name__ == "__main__":
-    main()

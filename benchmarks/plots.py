@@ -1,4 +1,4 @@
-"""Results as plots: `python -m benchmarks.plots RESULTS.json DIRECTORY`, or `benchmarks.versus --plots DIRECTORY`."""
+"""Plots of the results of `python -m benchmarks compare`."""
 
 import importlib.util
 from collections.abc import Callable
@@ -118,7 +118,3 @@ def _gaps(axes: Any, results: Results) -> None:
 def main(data: Path, directory: Path) -> None:
     """Draw the plots of a comparison that was written with --json."""
     click.echo(draw(msgspec.json.decode(data.read_bytes(), type=Results), directory))
-
-
-if __name__ == "__main__":
-    main()

@@ -1,6 +1,6 @@
 """The clients that people really use, each against its own cluster: bankclient, kazoo (ZooKeeper), etcd3 (etcd).
 
-    python -m benchmarks.programs [--seconds 2] [--rounds 5] [--markdown FILE]
+    python -m benchmarks client-libraries [--seconds 2] [--rounds 5] [--markdown FILE]
 
 One client process each, on one connection unless said otherwise, a fixed number of requests under way; the loads in
 turns. The table has medians and, behind ±, half the range, and shows what the client itself costs beside the servers:
@@ -30,7 +30,6 @@ from benchmarks.peers.etcd import Etcd
 from benchmarks.peers.ours import Ours, OursEncrypted
 from benchmarks.peers.system import WireSystem
 from benchmarks.peers.zookeeper import ZooKeeper
-from benchmarks.profile import threads_of
 from benchmarks.report import Sheet, show_lines, table_lines
 from benchmarks.running import running, scratch
 from benchmarks.sample import figure, percentile
@@ -79,7 +78,7 @@ def row(client: str, load: str, costs: Sequence[Cost]) -> tuple[str, ...]:
 
 def cpu_us(pid: int) -> float:
     """CPU time of a process so far."""
-    return sum(thread.cpu_ns for thread in threads_of(pid).values()) / 1e3
+    return sum(int(path.read_text().split()[0]) for path in Path(f"/proc/{pid}/task").glob("*/schedstat")) / 1e3
 
 
 def ours(place: Path, seconds: float, rounds: int) -> Costs:
@@ -233,7 +232,3 @@ def main(seconds: float, rounds: int, directory: Path | None, page: Path | None)
     show_lines(sheet, console)
     if page is not None:
         page.write_text("\n".join(table_lines(sheet)) + "\n", encoding="utf-8")
-
-
-if __name__ == "__main__":
-    main()

@@ -9,8 +9,8 @@ from rich.table import Table
 from benchmarks.load import Load
 from benchmarks.measure import Measurement, Results
 from benchmarks.sample import figure, number
-from benchmarks.targets import OURS, VALUES, judge
 
+OURS = "ours"
 OUR_SYSTEMS = (OURS, "ours-kv")
 
 
@@ -34,6 +34,14 @@ COLUMNS: dict[str, Callable[[Measurement], float]] = {
 }
 """What is shown of a load, median ± half the range."""
 
+VALUES: dict[str, Callable[[Measurement], float]] = {
+    "throughput": lambda m: m.throughput,
+    "server CPU": lambda m: m.server_us,
+    "p50": lambda m: m.p50_ms,
+    "p99": lambda m: m.p99_ms,
+}
+"""Metrics that are reported as ratios between systems."""
+
 LOAD = "load"
 CAPTION = "load: connections × outstanding; CPU µs and disk bytes: per command, server µs of all nodes; RSS: all nodes"
 
@@ -44,7 +52,6 @@ def sheets(results: Results) -> list[Sheet]:
         load_sheet(results),
         value_sheet(results),
         ratio_sheet(results),
-        target_sheet(results),
         turn_sheet(results),
     ]
     return [sheet for sheet in found if sheet.rows]
@@ -94,17 +101,6 @@ def ratio_sheet(results: Results) -> Sheet:
         rows.append((str(load), *cells))
     heads = tuple(f"against {other.title}" for other in others)
     return Sheet(f"Ours divided by theirs: {' · '.join(VALUES)}", (LOAD, *heads), rows)
-
-
-def target_sheet(results: Results) -> Sheet:
-    """What we want to reach, and whether this run has."""
-    rows: list[tuple[str, ...]] = [(*judged[:5], "met" if judged.is_met else "MISSED") for judged in judge(results)]
-    met = sum(row[-1] == "met" for row in rows)
-    return Sheet(
-        f"Targets: {met} of {len(rows)} met (ours divided by theirs)",
-        (LOAD, "what", "against", "target", "measured", ""),
-        rows,
-    )
 
 
 def turn_sheet(results: Results) -> Sheet:

@@ -1,6 +1,6 @@
 """`make bench`: our cluster beside etcd, ZooKeeper and PySyncObj on this machine, in one run.
 
-    python -m benchmarks.versus [--quick] [--systems ours,etcd] [--markdown FILE] [--json FILE] [--plots DIRECTORY]
+    python -m benchmarks compare [--quick] [--systems ours,etcd] [--markdown FILE] [--json FILE] [--plots DIRECTORY]
 
 Three nodes each, real processes, the same disk, default durability; the cheapest closed-loop client for each, all
 connections at the leader. The systems take turns (A B C A B C); while one runs, no other does. The tables show medians
@@ -18,7 +18,7 @@ import msgspec
 from rich.console import Console
 
 from benchmarks.compiled import how
-from benchmarks.load import Load
+from benchmarks.load import BATCH, Load
 from benchmarks.measure import Results, Subject, machine
 from benchmarks.options import COUNT, LENGTH, directory_option
 from benchmarks.peers.registry import ALL
@@ -26,11 +26,11 @@ from benchmarks.peers.system import System
 from benchmarks.plots import draw
 from benchmarks.report import markdown, show
 from benchmarks.running import scratch
-from benchmarks.targets import BATCHES
 from benchmarks.turn import Plan, take_turn
 from paxos_twisted.process import allow_files
 
 LOADS = [Load(*shape) for shape in ((1, 1), (8, 1), (64, 1), (256, 1), (1000, 1), (8, 32), (10, 100))]
+BATCHES = Load(4, 1, batch=BATCH)
 READS = [Load(*shape, reads=reads) for reads in (10, 9) for shape in ((1, 1), (64, 1), (256, 1), (8, 32))]
 VALUES = [Load(64, 1, value_bytes, reads=reads) for value_bytes in (100, 1024, 16_384) for reads in (0, 10)]
 
@@ -122,7 +122,7 @@ def main(
         )
         results = Results(
             setting=[
-                shlex.join(["python", "-m", "benchmarks.versus", *sys.argv[1:]]),
+                shlex.join(["python", "-m", "benchmarks", *sys.argv[1:]]),
                 machine(place),
                 method,
                 how(),
@@ -143,7 +143,3 @@ def main(
         data.write_bytes(msgspec.json.format(msgspec.json.encode(results)) + b"\n")
     if plots is not None:
         console.print(draw(results, plots), markup=False)
-
-
-if __name__ == "__main__":
-    main()
