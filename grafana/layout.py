@@ -55,7 +55,7 @@ class Page(msgspec.Struct, frozen=True, kw_only=True):
     """One dashboard."""
 
     uid: str
-    """Fixed for ever: links and bookmarks name it. [conventions CV-23]"""
+    """Fixed for ever: links and bookmarks name it."""
     title: str
     story: str
     """What it tells, in one or two sentences."""
@@ -148,7 +148,7 @@ def _variables() -> list[build.QueryVariable]:
 
 
 def _annotation(all_phases: bool) -> build.AnnotationQuery:
-    """Marks at the exact times that nodes report, whenever they were scraped. [conventions CV-11, CV-25]"""
+    """Marks at the exact times that nodes report, whenever they were scraped."""
     mark = build.AnnotationQuery().name("Failover phases" if all_phases else "Changes of leader")
     mark.datasource(DATA_SOURCE).enable(True).icon_color("#8f6fc266").use_value_for_time(True).step("1s")
     mark.expr(PHASE_STARTS if all_phases else TAKE_OVERS).tag_keys("phase")

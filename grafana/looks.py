@@ -28,7 +28,7 @@ Names = dict[int, tuple[str, str]]
 """Text and colour of a value."""
 
 DATA_SOURCE: Final = common.DataSourceRef(type_val="prometheus", uid="paxos-prometheus")
-"""The uid is fixed for ever: every panel names it. [conventions CV-24]"""
+"""The uid is fixed for ever: every panel names it."""
 
 GOOD, WARN, BAD, PLAIN = "#009e73", "#e69f00", "#d55e00", "transparent"
 """Okabe and Ito's, which people who see colours differently can tell apart."""

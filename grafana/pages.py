@@ -8,7 +8,7 @@ from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.core.application import Application
 
 SCRAPE_HEALTH: Final = section("Can these numbers be believed?", shelf(6, (12, p.SCRAPES), (12, p.SCRAPE_TIME)))
-"""The end of every page. [conventions CV-26]"""
+"""The end of every page."""
 
 OVERVIEW: Final = Page(
     uid="paxos-overview",

@@ -1,7 +1,7 @@
 """What the dashboards ask of Prometheus.
 
-`$cluster` and `$node` are the dashboards' variables; `$__rate_interval` is at least four scrapes. [conventions CV-10]
-Gauges of slots belong to one node and are never added up. [CV-04]
+`$cluster` and `$node` are the dashboards' variables; `$__rate_interval` is at least four scrapes.
+Gauges of slots belong to one node and are never added up.
 """
 
 from collections.abc import Sequence
@@ -201,7 +201,7 @@ TAKEN_OVER: Final = now(
     f'max(paxos_failover_phase_start_timestamp_seconds{{{C}, phase="phase1"}}) * 1000', "last phase 1"
 )
 PHASE_STARTS: Final = f"paxos_failover_phase_start_timestamp_seconds{{{C}}} * 1000 > 0"
-"""In milliseconds, as annotations want them. [CV-25]"""
+"""In milliseconds, as annotations want them."""
 EVENTS: Final = rows(f"max by (node, phase) (paxos_failover_phase_start_timestamp_seconds{{{C}}}) * 1000 > 0")
 TAKE_OVERS: Final = f'paxos_failover_phase_start_timestamp_seconds{{{C}, phase="phase1"}} * 1000 > 0'
 CLIENT_STARTS: Final = f"bankclient_failover_phase_start_timestamp_seconds{{{C}}} * 1000 > 0"

@@ -1,14 +1,14 @@
 """The part of Grafana's SDK that the dashboards use.
 
 The package index holds an older line of the SDK whose version numbers sort above all later ones, so pyproject.toml pins
-the version exactly. [conventions CV-21]
+the version exactly.
 """
 
 import warnings
 
 with warnings.catch_warnings():
     # On import the builders warn that dashboards of the v2 model are preferred. Provisioning from files is safest with
-    # the classic one. [conventions CV-23]
+    # the classic one.
     warnings.simplefilter("ignore", DeprecationWarning)
     from grafana_foundation_sdk.builders import (
         bargauge,

@@ -1,4 +1,4 @@
-"""Alert rules. What clients notice is critical, what may become that is a warning. [conventions CV-12…CV-15]"""
+"""Alert rules. What clients notice is critical, what may become that is a warning."""
 
 from typing import Final
 

@@ -1,7 +1,7 @@
 """Recording rules: what alerts and dashboards ask for more than once, and what only a rule can remember.
 
 Nodes are told apart by the target labels `cluster` and `node`, see targets.py. Slots and leaders of several nodes are
-compared with `max`, never added. [conventions CV-04, CV-14, CV-16]
+compared with `max`, never added.
 """
 
 from typing import Final
@@ -10,7 +10,7 @@ from prometheus.rules import Recording
 from prometheus.thresholds import EVALUATION_S, JOB
 
 SEEN_BY_PEERS: Final = 'label_replace(max by (cluster, peer) (paxos_peer_up), "node", "$1", "peer", "(.+)")'
-"""1 if some node has a link to the node, 0 if none has: nodes that discovery has forgotten are in it too. [CV-15]"""
+"""1 if some node has a link to the node, 0 if none has: nodes that discovery has forgotten are in it too."""
 
 NODE_UP: Final = "node:paxos_up:min"
 LAG: Final = "node:paxos_applied_slot:lag"

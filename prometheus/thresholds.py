@@ -1,7 +1,7 @@
 """Numbers that alert expressions, their texts, runbooks and the lines in dashboards share.
 
 Times that are compared with quantiles are bucket bounds of the histograms, so that they are measured and not
-interpolated. [conventions CV-07]
+interpolated.
 """
 
 from typing import Final
@@ -18,7 +18,7 @@ MACHINES: Final = "machine"
 """The scrape job of the machines (node-exporter), where there is one."""
 
 EVALUATION_S: Final = 1
-"""Between two scrapes, and between two evaluations: a failover takes less than a second. [CV-10]"""
+"""Between two scrapes, and between two evaluations: a failover takes less than a second."""
 
 SCRAPE_TIMEOUT_S: Final = 0.9
 """A node that has not answered by then counts as down for that scrape."""
@@ -37,7 +37,7 @@ LAG_SLOTS: Final = 50_000
 cluster (10 000 commands a second) seems to lag by a fifth of this."""
 
 LEADER_CHANGES_SPARE: Final = 1
-"""Leader changes in ten minutes beyond one for each node, which is what a rolling restart may cause. [CV-14]"""
+"""Leader changes in ten minutes beyond one for each node, which is what a rolling restart may cause."""
 
 DISK_FREE_BYTES: Final = 16 * DISK_RESERVE_BYTES
 """1 GiB. With little more than DISK_RESERVE_BYTES on a majority's disks only reads and deletes are taken."""

@@ -4,7 +4,7 @@
 # tests: pytest's names; a name stands for all its cases. lab: the same, on the machines of the virtual lab.
 # documents: pages, with #heading where one is meant.
 #
-# `paxosctl grade` runs these and prints the verdicts.
+# tests/test_requirements.py checks that these tests and documents exist.
 
 # Entry points the user asked for
 

@@ -120,7 +120,7 @@ def without_root_power(command: Sequence[str | Path]) -> list[str | Path]:
     return ["setpriv", "--bounding-set=-dac_override", "--inh-caps=-dac_override", "--", *command]
 
 
-def test_read_only_install_works_although_twisted_cannot_write_its_plugin_cache(  # [CV-39]
+def test_read_only_install_works_although_twisted_cannot_write_its_plugin_cache(
     installed: Path, tmp_path: Path
 ) -> None:
     home = tmp_path / "venv"

@@ -89,7 +89,6 @@ class AuctionScreen:
             self._complain(str(error))
 
     def _bid_or_question(self, line: str) -> object:
-        """[AU-08]"""
         return self._side.bid(amount(line)) if _INTEGER.fullmatch(line) else self._side.status()
 
     async def _ask(self, op: object) -> None:

@@ -75,7 +75,6 @@ EXIT_OF_VERDICT = {Verdict.OK: EXIT_OK, Verdict.VIOLATION: EXIT_VIOLATION, Verdi
         *(backup, archive, restore, export, rescue),
         *(live, targets, check_history_command),
     ],
-    elsewhere={"grade": "paxos_twisted.lab.grade.command:grade_command"},
     context_settings={"help_option_names": ["-h", "--help"]},
     epilog=EXIT_CODES,
 )
@@ -83,10 +82,7 @@ EXIT_OF_VERDICT = {Verdict.OK: EXIT_OK, Verdict.VIOLATION: EXIT_VIOLATION, Verdi
 @click.version_option(__version__, "-V", "--version", prog_name="paxosctl")
 @click.pass_context
 def cli(ctx: click.Context, /, **given: Any) -> None:
-    """Inspect and control a running cluster.
-
-    `grade` is for developers of this project: it runs their tests.
-    """
+    """Inspect and control a running cluster."""
     ctx.obj = Settings().take(**given)
 
 

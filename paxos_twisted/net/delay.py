@@ -1,4 +1,4 @@
-"""Answers that leave later: a node may be told to let bidders wait for their acknowledgement. [AV-10]
+"""Answers that leave later: a node may be told to let bidders wait for their acknowledgement.
 
 The command is decided and applied at once; only its answer waits, in a queue with one timer. Nothing else does.
 """

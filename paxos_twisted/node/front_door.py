@@ -1,4 +1,4 @@
-"""A front door: one address at which clients find the service, whoever leads. [AU-04, AV-15, AV-20, AV-21, TR-07]
+"""A front door: one address at which clients find the service, whoever leads.
 
 Who leads is decided by consensus and by nothing else; the door follows. So a door that opens late, or twice, costs a
 client a redirection and never a wrong answer.

@@ -7,7 +7,7 @@
 On the class, `transfers` is the `Family` (name, type, help, labels). On an instance it is the number itself, so that
 hot paths write `metrics.transfers += 1`, `metrics.errors["deposit"] += 1`, `metrics.duration.observe(0.003)`. A family
 with several labels has tuples as keys, in the order of declaration. `Collector` shows the numbers to prometheus_client.
-Every combination of label values is there from the start. [conventions CV-05]
+Every combination of label values is there from the start.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """HTTP on each node: metrics, health, status, and the few orders that an operator may give.
 
 Everything is rendered on the reactor's thread from the objects given to `make_site`: no thread pool, no global reactor.
-[conventions CV-09]
 """
 # mypy: disallow-untyped-calls=False
 # (twisted.web has few annotations, and its interfaces are zope's, which mypy does not know)

@@ -44,7 +44,7 @@ from paxos_twisted.observe.families import (
 )
 from paxos_twisted.storage.metrics import COMMIT_BUCKETS_S
 
-# Factors of two, with the thresholds of alerts (10 ms, 100 ms, 1 s) in place of the bounds next to them (CV-07): a
+# Factors of two, with the thresholds of alerts (10 ms, 100 ms, 1 s) in place of the bounds next to them: a
 # quantile is interpolated between bounds, so a threshold that is none would be compared with an invention.
 COMMIT_BOUNDS: Final = (
     0.00025, 0.0005, 0.001, 0.002, 0.004, 0.01, 0.016, 0.032, 0.064, 0.1, 0.256, 0.512, 1.0, 2.048, 4.096, 8.192,

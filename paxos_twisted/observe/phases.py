@@ -1,4 +1,4 @@
-"""The phases of a failover as this node lives through them: when each began, how long it took. [conventions CV-11]
+"""The phases of a failover as this node lives through them: when each began, how long it took.
 
     detect        the leader is silent, or the connection to it is lost, and nobody has acted on it yet
     elect         it is given up: who would follow me?

@@ -1,6 +1,6 @@
 """The date at the node that proposes: stamps on clients' operations, and operations whose time has come.
 
-It is the only clock that applications ever see, and they see it through the log alone. [design, decision 8; TR-11]
+It is the only clock that applications ever see, and they see it through the log alone.
 """
 
 from random import Random

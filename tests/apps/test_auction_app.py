@@ -1,4 +1,4 @@
-"""Auctions: who wins, when they end, that time never goes back. [AU-12 … AU-30, AV-06 … AV-17, TR-11, scenario 74]"""
+"""Auctions: who wins, when they end, that time never goes back."""
 
 from random import Random
 
@@ -63,14 +63,14 @@ class House:
 # --- Bids
 
 
-def test_an_auction_begins_with_0_and_its_start_time_is_in_every_status() -> None:  # [AV-13, AV-14]
+def test_an_auction_begins_with_0_and_its_start_time_is_in_every_status() -> None:
     house = House()
     assert house.status(at=1_000) == AuctionStatus(
         "vase", 1, True, 0, "", False, 0, T0, T0 + 45_000, 0, remaining_ms=44_000
     )
 
 
-def test_a_bid_succeeds_exactly_when_it_is_above_the_highest() -> None:  # [AU-12, AU-26, AV-09]
+def test_a_bid_succeeds_exactly_when_it_is_above_the_highest() -> None:
     house = House()
     assert house.bid(10, "ann") == BidResult("success", 10, "ann", True)
     assert house.bid(9, "bob") == BidResult("fail", 10, "ann", True, "low")
@@ -79,7 +79,7 @@ def test_a_bid_succeeds_exactly_when_it_is_above_the_highest() -> None:  # [AU-1
     assert house.house.bids == {"success": 3, "fail": 1, "exception": 0}
 
 
-def test_of_two_equal_bids_exactly_one_succeeds() -> None:  # [AU-25]
+def test_of_two_equal_bids_exactly_one_succeeds() -> None:
     house = House()
     assert [house.bid(50, "ann").outcome, house.bid(50, "bob").outcome] == ["success", "fail"]
     assert house.status("ann").is_yours
@@ -87,7 +87,7 @@ def test_of_two_equal_bids_exactly_one_succeeds() -> None:  # [AU-25]
 
 
 @pytest.mark.parametrize("amount", [0, -1, AUCTION_BID_MAX + 1, -(2**63)])
-def test_what_is_no_bid_is_an_exception(amount: int) -> None:  # [AU-28]
+def test_what_is_no_bid_is_an_exception(amount: int) -> None:
     house = House()
     house.bid(5)
     result = house.bid(amount, "bob")
@@ -95,7 +95,7 @@ def test_what_is_no_bid_is_an_exception(amount: int) -> None:  # [AU-28]
     assert result.error == "amount"
 
 
-def test_a_bid_in_no_auction_is_an_exception() -> None:  # [AU-28]
+def test_a_bid_in_no_auction_is_an_exception() -> None:
     house = House(None)
     assert house.bid(5) == BidResult("exception", 0, "", False, "unknown")
     assert house.do(Status("vase")) == AuctionError("unknown")
@@ -106,7 +106,7 @@ def test_a_bid_in_no_auction_is_an_exception() -> None:  # [AU-28]
 # --- The end
 
 
-def test_no_bid_counts_from_the_deadline_on_and_the_status_is_served_after_it() -> None:  # [AV-12, AV-16, AV-17, AU-29]
+def test_no_bid_counts_from_the_deadline_on_and_the_status_is_served_after_it() -> None:
     house = House()
     assert house.bid(10, "ann", at=44_999).outcome == "success"
     late = house.bid(99, "bob", at=45_000)
@@ -116,7 +116,7 @@ def test_no_bid_counts_from_the_deadline_on_and_the_status_is_served_after_it() 
     assert (status.ended, status.remaining_ms) == (T0 + 45_000, None)
 
 
-def test_the_leader_is_told_what_is_due_and_closing_twice_closes_once() -> None:  # [AU-30, TR-11]
+def test_the_leader_is_told_what_is_due_and_closing_twice_closes_once() -> None:
     house = House()
     house.bid(10, "ann", at=100)
     assert house.house.due(T0 + 44_999) == []
@@ -329,7 +329,7 @@ def test_replicas_agree_and_a_snapshot_carries_everything(seed: int) -> None:
     assert one.apply(60, [bid]) == three.apply(60, [bid])
 
 
-def test_a_repeated_bid_gets_its_first_answer_not_too_low() -> None:  # [TR-09, rule 83, scenario 73]
+def test_a_repeated_bid_gets_its_first_answer_not_too_low() -> None:  # [rule 83, scenario 73]
     state = ReplicatedState(AuctionHouse(), 10**6)
     bid = Bid("vase", "ann", 10, T0)
     state.apply(0, [Command(ClientId(1), -1, 1, 1, Start("vase", 0, T0))])

@@ -33,50 +33,50 @@ def contents(bank: Bank) -> dict[int, int]:
 
 
 TELLER = [
-    pytest.param({}, BankOp(BALANCE, 17), BankResult(17, 0), {}, id="L5-78 an unknown account is empty"),
+    pytest.param({}, BankOp(BALANCE, 17), BankResult(17, 0), {}, id="an unknown account is empty"),
     pytest.param(
-        {}, BankOp(DEPOSIT, 17, 100), BankResult(17, 100), {17: 100}, id="L5-78 a deposit to an unknown account counts"
+        {}, BankOp(DEPOSIT, 17, 100), BankResult(17, 100), {17: 100}, id="a deposit to an unknown account counts"
     ),
-    pytest.param({"a1": 5}, BankOp(BALANCE, 1), BankResult(1, 5), {1: 5}, id="L5-81 balance tells the balance"),
-    pytest.param({"a1": 5}, BankOp(BALANCE, 1, -3), BankResult(1, 5), {1: 5}, id="L5-81 balance ignores the amount"),
-    pytest.param({"a1": 5}, BankOp(DEPOSIT, 1, 0), BankResult(1, 5), {1: 5}, id="L5-81 a deposit of nothing is fine"),
-    pytest.param({"a1": 5}, BankOp(DEPOSIT, 1, 7), BankResult(1, 12), {1: 12}, id="L5-81 a deposit adds"),
+    pytest.param({"a1": 5}, BankOp(BALANCE, 1), BankResult(1, 5), {1: 5}, id="balance tells the balance"),
+    pytest.param({"a1": 5}, BankOp(BALANCE, 1, -3), BankResult(1, 5), {1: 5}, id="balance ignores the amount"),
+    pytest.param({"a1": 5}, BankOp(DEPOSIT, 1, 0), BankResult(1, 5), {1: 5}, id="a deposit of nothing is fine"),
+    pytest.param({"a1": 5}, BankOp(DEPOSIT, 1, 7), BankResult(1, 12), {1: 12}, id="a deposit adds"),
     pytest.param(
         {"a1": 5},
         BankOp(DEPOSIT, 1, -7),
         BankResult(1, 5, "amount"),
         {1: 5},
-        id="L5-81 a negative deposit is an error",
+        id="a negative deposit is an error",
     ),
-    pytest.param({"a1": 5}, BankOp(WITHDRAW, 1, 5), BankResult(1, 0), {1: 0}, id="L5-81 all of it may be withdrawn"),
+    pytest.param({"a1": 5}, BankOp(WITHDRAW, 1, 5), BankResult(1, 0), {1: 0}, id="all of it may be withdrawn"),
     pytest.param(
         {"a1": 5},
         BankOp(WITHDRAW, 1, 6),
         BankResult(1, 5, "funds"),
         {1: 5},
-        id="L5-81 an overdraft is an error that states balance and request",
+        id="an overdraft is an error that states balance and request",
     ),
     pytest.param(
         {},
         BankOp(WITHDRAW, 17, 1),
         BankResult(17, 0, "funds"),
         {17: 0},
-        id="L5-78 a failed withdrawal creates the account all the same",
+        id="a failed withdrawal creates the account all the same",
     ),
     pytest.param(
         {"a1": 5},
         BankOp(WITHDRAW, 1, -6),
         BankResult(1, 5, "amount"),
         {1: 5},
-        id="L5-81 a negative withdrawal is an error",
+        id="a negative withdrawal is an error",
     ),
-    pytest.param({"a1": 5}, BankOp(4, 1, 1), BankResult(1, 5, "unknown"), {1: 5}, id="L5-81 operation 4 is unknown"),
+    pytest.param({"a1": 5}, BankOp(4, 1, 1), BankResult(1, 5, "unknown"), {1: 5}, id="operation 4 is unknown"),
     pytest.param(
         {"a1": 5},
         BankOp(-1, 1, 1),
         BankResult(1, 5, "unknown"),
         {1: 5},
-        id="L5-81 operation -1 is unknown",
+        id="operation -1 is unknown",
     ),
     pytest.param(
         {"a1": 5, "a2": 1},

@@ -1,4 +1,4 @@
-"""The chat: order, unique ids, bounded rooms, and what followers read. [CH-16, CH-17]"""
+"""The chat: order, unique ids, bounded rooms, and what followers read."""
 
 from random import Random
 

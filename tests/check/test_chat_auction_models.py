@@ -215,7 +215,7 @@ FALSE = [
     pytest.param(
         "auction",
         [STARTED, (Status("vase"), standing(True, 0, "", 0, started=101), 2, 3)],
-        id="the start time changes: the auction was started again after a failover",  # [AV-22]
+        id="the start time changes: the auction was started again after a failover",
     ),
     pytest.param("auction", [(Bid("vase", "ann", 5), AuctionError("no"), 0, 1)], id="the answer to another request"),
 ]

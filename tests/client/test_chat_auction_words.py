@@ -79,7 +79,7 @@ def auction_op(*words: str) -> Any:
 # --- The chat
 
 
-def test_a_message_gets_a_random_unique_id() -> None:  # [CH-17]
+def test_a_message_gets_a_random_unique_id() -> None:
     ids = {chat_op("post", "hall", "hi").id for _ in range(1000)}
     assert len(ids) == 1000
     assert all(len(one) == 16 for one in ids)
@@ -142,7 +142,7 @@ def test_notes_tell_where_history_goes_on_or_begins() -> None:
     assert side.note(Rooms(), RoomList((RoomLine("a", 0, 1, 0),), False)) == "there are more: rooms a"
 
 
-def test_random_bodies_are_the_same_for_the_same_seed_but_ids_are_not() -> None:  # [CH-18]
+def test_random_bodies_are_the_same_for_the_same_seed_but_ids_are_not() -> None:
     options = {"room": "hall", "rooms": 3, "words": 4}
     one, two = ChatWorkload(1, 0, options), ChatWorkload(1, 0, options)
     drawn = [(one.next(), two.next()) for _ in range(50)]
@@ -168,7 +168,7 @@ def test_words_become_operations_of_auctions() -> None:
     assert auction_op("bid", "1'000", "vase") == Bid("vase", "ann", 1000)
     assert auction_op("bid", "-5") == Bid("auction", "ann", -5)
     assert auction_op("status") == Status("auction", "ann")
-    assert auction_op("start") == Start("auction", 45_000)  # [AV-12]
+    assert auction_op("start") == Start("auction", 45_000)
     assert auction_op("start", "vase", "2m") == Start("vase", 120_000)
     assert auction_op("start", "vase", "open") == Start("vase", 0)
     assert auction_op("close", "vase") == Close("vase")
@@ -207,7 +207,7 @@ def test_answers_of_auctions_become_sentences(op: AuctionOp, result: AuctionResu
     assert side.did(op, result) is done
 
 
-def test_a_status_tells_all_that_the_texts_ask_for() -> None:  # [AV-07, AV-14, AV-17, AU-29]
+def test_a_status_tells_all_that_the_texts_ask_for() -> None:
     said = status_sentence(STATUS)
     assert "vase: live, 30.5 s left, highest bid 120 by ann - you lead; started 1700000000" in said
     assert "vase: finished, won by ann with 120 - you have won; started 1700000000" in status_sentence(OVER)
@@ -286,7 +286,7 @@ def findings(final: AuctionStatus, *bidders: FakeBidder) -> list[str]:
     return found
 
 
-def test_the_report_finds_lost_bids_and_false_winners() -> None:  # [AV-23]
+def test_the_report_finds_lost_bids_and_false_winners() -> None:
     bob = FakeBidder("bob", (50, "success"))
     assert findings(OVER, FakeBidder("ann", (120, "success")), bob) == []
     assert findings(OVER, FakeBidder("ann", (120, "unknown")), bob) == [], "a bid without an answer may count"
@@ -318,17 +318,17 @@ def test_the_report_finds_lost_bids_and_false_winners() -> None:  # [AV-23]
         pytest.param("-c", "--config", id="a missing value is click's affair"),
     ],
 )
-def test_options_of_the_chats_text_are_understood(given: str, ours: str) -> None:  # [CV-50, CH-19]
+def test_options_of_the_chats_text_are_understood(given: str, ours: str) -> None:
     assert respell(given.split(), CHAT_SPELLINGS) == ours.split()
 
 
-def test_options_of_the_auctions_text_are_understood() -> None:  # [AU-09]
+def test_options_of_the_auctions_text_are_understood() -> None:
     assert respell(["-id", "ann", "bid", "5"], AUCTION_SPELLINGS) == ["--id", "ann", "bid", "5"]
     assert respell(["-x", "1"], {"-x": Spelling("--long", has_value=False)}) == ["--long", "1"]
 
 
 @pytest.mark.parametrize("cli", [chat_cli, auction_cli], ids=["chat", "auction"])
-def test_help_explains_every_command(cli: Any) -> None:  # [CH-24]
+def test_help_explains_every_command(cli: Any) -> None:
     runner = CliRunner()
     shown = runner.invoke(cli, ["-h"])
     assert shown.exit_code == 0

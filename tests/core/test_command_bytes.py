@@ -74,7 +74,7 @@ def test_a_run_is_cut_only_inside(at: int) -> None:
         cut_run(a_command() + a_command(), 2, at)
 
 
-def test_a_command_keeps_all_its_fields() -> None:  # [L5-11]
+def test_a_command_keeps_all_its_fields() -> None:
     command = BankCommand(client=ClientId(CLIENT_ID_MAX), birth=5, seq=9, ack=8, op=BankOp(DEPOSIT, 17, 100))
     assert decode_command(encode(command)) == command
 
@@ -93,7 +93,7 @@ def test_a_command_keeps_all_its_fields() -> None:  # [L5-11]
         pytest.param([1, 7, -1, 1, 1, [1, 2**53, 100, 0]], id="an account beyond the largest"),
         pytest.param([1, 7, -1, 1, 1, [1, 17, 1.5, 0]], id="a broken amount"),
         pytest.param([1, 7, -1, 1, 1, ["deposit", 17, 100, 0]], id="the name of an operation"),
-        pytest.param(None, id="a no-op, which only proposers make [L5-92]"),
+        pytest.param(None, id="a no-op, which only proposers make"),
     ],
 )
 def test_the_codec_lets_no_such_command_in(fields: object) -> None:

@@ -54,7 +54,7 @@ def copy_of(state: ReplicatedState) -> ReplicatedState:
 # --- Applying
 
 
-def test_commands_are_applied_in_slot_order_and_a_failed_one_takes_its_slot() -> None:  # [L5-72, L5-82]
+def test_commands_are_applied_in_slot_order_and_a_failed_one_takes_its_slot() -> None:
     state = a_state()
     results = state.apply(
         0,
@@ -75,7 +75,7 @@ def test_commands_are_applied_in_slot_order_and_a_failed_one_takes_its_slot() ->
     assert (state.commands_applied, state.noops, state.duplicates) == (3, 1, 0)
 
 
-def test_a_no_op_moves_only_the_position() -> None:  # [L5-80]
+def test_a_no_op_moves_only_the_position() -> None:
     state = a_state()
     before = contents(state)
     assert state.apply(0, [None]) == [None]
@@ -93,7 +93,7 @@ def test_what_stands_behind_a_seal_is_void(is_ordered: bool) -> None:
     assert state.application.apply(BankOp(BALANCE, 1), 7).balance == 10
 
 
-def test_nothing_is_applied_at_first() -> None:  # [L5-75]
+def test_nothing_is_applied_at_first() -> None:
     assert a_state().applied == -1
 
 

@@ -116,7 +116,6 @@ def test_compose_cluster_survives_leader_kill(host: PodmanHost) -> None:
 
 
 def test_docker_run_cluster_survives_leader_kill(host: PodmanHost) -> None:
-    """[L5-104] [L5-105] [L5-106]"""
     build, start, attach, bench, kill_leader, remove = code_blocks("docker run")
     paxosctl = "docker run --rm --net paxos -v paxos-client:/var/lib/paxosnode --entrypoint paxosctl paxosnode"
     host.run(build + start)

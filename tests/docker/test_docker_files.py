@@ -45,7 +45,6 @@ def volumes(tmp_path: Path) -> Path:
 
 
 def test_image_runs_the_node_as_an_unprivileged_user() -> None:
-    """[conventions CV-56]"""
     _, _, final_stage = (ROOT / "Dockerfile").read_text().split("FROM ${BASE}")
     assert "\nUSER 10001:10001\n" in final_stage
     assert final_stage.endswith('ENTRYPOINT ["paxosnode"]\n')
@@ -60,12 +59,10 @@ def test_build_context_is_an_allowlist() -> None:
 
 
 def test_compose_has_no_obsolete_version_key() -> None:
-    """[conventions CV-57]"""
     assert "version" not in COMPOSE
 
 
 def test_fixed_addresses_match_the_configuration(volumes: Path) -> None:
-    """[L5-105]"""
     (pool,) = COMPOSE["networks"]["paxos"]["ipam"]["config"]
     for node, name in zip(load(volumes / "client" / "cluster.yml").nodes, NODES, strict=True):
         address = SERVICES[name]["networks"]["paxos"]["ipv4_address"]
@@ -76,7 +73,6 @@ def test_fixed_addresses_match_the_configuration(volumes: Path) -> None:
 
 @pytest.mark.parametrize("name", NODES)
 def test_node_service_is_confined_to_its_own_volume(name: str) -> None:
-    """[L5-104]"""
     service = SERVICES[name]
     assert "entrypoint" not in service
     assert service["command"] == ["--node-id", name[-1]]

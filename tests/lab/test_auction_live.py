@@ -1,4 +1,4 @@
-"""Auctions on real processes: the twelve steps, a primary that dies, the screen. [AU-31, AV-10, AV-22, AV-23]"""
+"""Auctions on real processes: the twelve steps, a primary that dies, the screen."""
 
 import json
 import os
@@ -15,13 +15,13 @@ from paxos_twisted.lab.local.cluster import LocalCluster
 pytestmark = pytest.mark.integration
 
 
-def test_the_twelve_steps() -> None:  # [AU-31]
+def test_the_twelve_steps() -> None:
     (scene,) = json.loads(succeed("paxoscluster", "auction-steps", "--output", "json"))["scenarios"]
     assert [check for check in scene["checks"] if check["verdict"] != "ok"] == []
     assert len([check for check in scene["checks"] if check["name"].strip()[0].isdigit()]) == 12
 
 
-def test_no_acknowledged_bid_is_lost_when_the_primary_is_killed() -> None:  # [AV-22, AV-23]
+def test_no_acknowledged_bid_is_lost_when_the_primary_is_killed() -> None:
     words = ("--bidders", 8, "--seconds", 9, "--kills", 1, "--every", 300, "--output", "json")
     (scene,) = json.loads(succeed("paxoscluster", "auction", *words))["scenarios"]
     checks = {check["name"]: check["verdict"] for check in scene["checks"]}
@@ -61,7 +61,7 @@ def test_who_may_open_and_close_and_under_which_name_one_bids(tmp_path: Path) ->
             assert [one.name for one in auctions.auctions()] == ["auction", "chair"]
 
 
-def test_on_the_screen_an_integer_is_a_bid_and_anything_else_asks(tmp_path: Path) -> None:  # [AU-07, AU-08]
+def test_on_the_screen_an_integer_is_a_bid_and_anything_else_asks(tmp_path: Path) -> None:
     cluster = LocalCluster.create(tmp_path / "auction", application="auction")
     for node in cluster.members:
         cluster.options[node] = ["--answer-delay", "100ms"]

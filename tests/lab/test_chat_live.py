@@ -1,4 +1,4 @@
-"""The chat on real processes: the experiments of the text, the feed over a failover, the screen. [CH-22 … CH-34]"""
+"""The chat on real processes: the experiments of the text, the feed over a failover, the screen."""
 
 import json
 import os
@@ -31,16 +31,16 @@ def test_experiments_of_the_text(words: str) -> None:
     run = json.loads(succeed("paxoscluster", "chat", *words.split(), "--output", "json"))
     (scene,) = run["scenarios"]
     checks = {check["name"]: check["verdict"] for check in scene["checks"]}
-    assert checks["every request was answered"] == checks["the logs of all replicas agree"] == "ok"  # [CH-28]
+    assert checks["every request was answered"] == checks["the logs of all replicas agree"] == "ok"
     assert checks.get("skipped slots hold no-ops") == ("ok" if "skip" in words else None)
-    pids = run["facts"]["processes"].split(", ")  # [CH-34]
+    pids = run["facts"]["processes"].split(", ")
     assert scene["leader_changes"] == len(scene["strikes"]) == {"-f 2": 2, "-n 1": 1}.get(words[:4], 0)
     if scene["strikes"]:
-        assert scene["strikes"][0]["led"][0] == len(pids), "the first server leads at first"  # [CH-07]
+        assert scene["strikes"][0]["led"][0] == len(pids), "the first server leads at first"
 
 
 @pytest.mark.parametrize("order", [(2, 3, 1), (3, 1, 2)], ids=str)
-def test_servers_start_in_any_order(order: tuple[NodeId, ...], tmp_path: Path) -> None:  # [CH-10]
+def test_servers_start_in_any_order(order: tuple[NodeId, ...], tmp_path: Path) -> None:
     cluster = LocalCluster.create(tmp_path / "chat", application="chat")
     with cluster:
         for node in order:
@@ -67,7 +67,7 @@ def chat(tmp_path: Path) -> Iterator[LocalCluster]:
 
 
 def test_a_listener_misses_nothing_when_the_leader_dies(chat: LocalCluster, tmp_path: Path) -> None:
-    """The talker knows all nodes, the listener only the service address: whoever leads answers there. [AU-04, AV-20]"""
+    """The talker knows all nodes, the listener only the service address: whoever leads answers there."""
     talk = ["talk", "--output", "json", "--count", "20", "--every", "100ms", "--timeout", "30s"]
     listen = ["listen", "--from", "0", "--count", "20", "--output", "json"]
     listen += ["--nodes", (tmp_path / "service").read_text()]

@@ -1,4 +1,4 @@
-"""The floating address really moves: three machines, a client that knows and reaches nothing but that address. [TR-07]
+"""The floating address really moves: three machines, a client that knows and reaches nothing but that address.
 
 Each machine is a network namespace, and the switch between them is another one: this host's own network is not touched,
 and all of it is gone with the namespaces. The nodes are started with the commands that docs/running.md shows.

@@ -1,4 +1,4 @@
-"""The lab's three scenarios, on real processes. [Lab 5: test scenarios 1 to 3, L5-112 to L5-114]"""
+"""The lab's three scenarios, on real processes. [Lab 5: test scenarios 1 to 3]"""
 
 import json
 import re

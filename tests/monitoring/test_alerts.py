@@ -1,4 +1,4 @@
-"""Each alert fires when it should, says what it should, and keeps quiet otherwise. [conventions CV-13, CV-14, CV-15]"""
+"""Each alert fires when it should, says what it should, and keeps quiet otherwise."""
 
 from collections.abc import Callable, Sequence
 from pathlib import Path

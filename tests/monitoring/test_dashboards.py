@@ -52,7 +52,6 @@ def test_the_sdk_reads_what_it_wrote(path: Path) -> None:
 
 @pytest.mark.parametrize("path", DASHBOARDS, ids=lambda path: path.stem)
 def test_dashboard_keeps_to_the_conventions(path: Path) -> None:
-    """[conventions CV-23, CV-24]"""
     committed = load(path)
     assert committed["uid"] == f"paxos-{path.stem}"
     assert "id" not in committed
@@ -154,7 +153,7 @@ def test_queries_of_a_panel_are_told_apart(panel: Json) -> None:
 
 
 def test_marks_are_drawn_where_nodes_say() -> None:
-    """[conventions CV-25] The unit of "series value as timestamp" is milliseconds."""
+    """The unit of "series value as timestamp" is milliseconds."""
     for path in DASHBOARDS:
         for mark in load(path)["annotations"]["list"]:
             assert mark["useValueForTime"] is True
@@ -172,7 +171,6 @@ def provisioning(kind: str) -> Any:
 
 
 def test_the_data_source_is_provisioned_as_the_panels_name_it() -> None:
-    """[conventions CV-24]"""
     assert provisioning("datasources")["apiVersion"] == 1
     (source,) = provisioning("datasources")["datasources"]
     assert (source["uid"], source["type"], source["access"]) == ("paxos-prometheus", "prometheus", "proxy")
@@ -180,7 +178,6 @@ def test_the_data_source_is_provisioned_as_the_panels_name_it() -> None:
 
 
 def test_the_dashboards_are_provisioned_from_files() -> None:
-    """[conventions CV-24]"""
     assert provisioning("dashboards")["apiVersion"] == 1
     (provider,) = provisioning("dashboards")["providers"]
     assert provider["type"] == "file"
@@ -191,7 +188,7 @@ def test_the_dashboards_are_provisioned_from_files() -> None:
 
 
 def test_the_sdk_is_pinned_exactly() -> None:
-    """[conventions CV-21] An unpinned install resolves to models of an old Grafana."""
+    """An unpinned install resolves to models of an old Grafana."""
     text = (ROOT / "pyproject.toml").read_text(encoding="utf-8")
     assert re.findall(r'"grafana-foundation-sdk([^"]*)"', text) == ["==0.0.21"]
 

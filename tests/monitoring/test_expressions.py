@@ -67,7 +67,6 @@ def test_panels_keep_to_the_chosen_cluster(expression: Expression) -> None:
 
 
 def test_slots_and_leaders_of_nodes_are_never_added_up() -> None:
-    """[conventions CV-04]"""
     for each in ALL:
         for metric in ("paxos_decided_slot", "paxos_applied_slot", "paxos_known_leader_id", "paxos_round"):
             assert f"({metric}" not in each.expr or "sum" not in each.expr.partition(metric)[0][-20:], each.where

@@ -18,7 +18,6 @@ from prometheus.thresholds import EVALUATION_S, JOB, MACHINES, SCRAPE_TIMEOUT_S
 HOME = FOLDER.parent
 ROOT = HOME.parent
 
-# Of conventions CV-12, without certificates: the nodes have none yet.
 PROMISED = """
 PaxosNoLeader PaxosQuorumLost PaxosNodeDown PaxosLeaderFlapping PaxosCommitStalled PaxosClientLatencyHigh
 PaxosFsyncSlow PaxosReactorBlocked PaxosReplicaLagging PaxosStateDiverged PaxosDiskNearlyFull PaxosClockSkew

@@ -447,7 +447,7 @@ def test_a_silent_node_is_asked_again() -> None:
 # --- Answers that wait
 
 
-def test_delayed_answers_leave_in_order_after_the_delay() -> None:  # [AV-10]
+def test_delayed_answers_leave_in_order_after_the_delay() -> None:
     clock = Clock()
     delay = AnswerDelay(clock, 0.1, ["bid"])
     sent: list[int] = []

@@ -1,4 +1,4 @@
-"""Front doors: whoever leads listens there; the operator's commands move an address. [AV-15, AV-20, AV-21, TR-07]"""
+"""Front doors: whoever leads listens there; the operator's commands move an address."""
 
 from typing import Any
 
@@ -89,7 +89,7 @@ def test_whoever_leads_listens_at_the_service_address() -> None:
     assert host.holder is two
 
 
-def test_a_standby_that_finds_the_port_taken_tries_again() -> None:  # [AV-21]
+def test_a_standby_that_finds_the_port_taken_tries_again() -> None:
     host = Host()
     one, two = Door(host, 1), Door(host, 2)
     one.lead(True)
@@ -183,7 +183,7 @@ def test_a_stopping_node_does_not_wait_for_ever() -> None:
     one.end_command()
 
 
-def test_only_the_initial_leader_of_multi_paxos_may_skip_slots() -> None:  # [CH-13]
+def test_only_the_initial_leader_of_multi_paxos_may_skip_slots() -> None:
     members = (NodeId(1), NodeId(2), NodeId(3))
     check_skip_slots("multipaxos", members, NodeId(3))
     for engine, node, complaint in (("multipaxos", 1, "node 3"), ("epaxos", 3, "epaxos")):
@@ -196,7 +196,7 @@ def test_only_the_initial_leader_of_multi_paxos_may_skip_slots() -> None:  # [CH
     assert parse_slots("1, 2,7") == {1, 2, 7}
 
 
-def test_a_proposer_leaves_slots_out_until_it_is_deposed() -> None:  # [CH-13, scenario 4]
+def test_a_proposer_leaves_slots_out_until_it_is_deposed() -> None:  # [scenario 4]
     proposer = Proposer(NodeId(3), 3, alpha=16)
     proposer.skips = frozenset({0, 3, 4})  # type: ignore[arg-type]
     proposer.prepare()

@@ -67,15 +67,15 @@ def test_catalogue_holds_the_promised_names() -> None:
 
 @pytest.mark.parametrize("family", catalogue(), ids=lambda family: family.name)
 def test_family_keeps_to_the_conventions(family: Family) -> None:
-    assert re.fullmatch(r"(paxos|chat|auction)_[a-z0-9]+(_[a-z0-9]+)*", family.name)  # CV-01
-    assert family.name.endswith("_total") == (family.type == "counter")  # CV-02
+    assert re.fullmatch(r"(paxos|chat|auction)_[a-z0-9]+(_[a-z0-9]+)*", family.name)
+    assert family.name.endswith("_total") == (family.type == "counter")
     assert family.name.endswith("_info") == (family.type == "info")
     assert not re.search(r"(milliseconds|_ms|minutes|kilobytes)", family.name)
     assert family.type != "histogram" or family.name.endswith(("_seconds", "_size"))  # a size counts things
     assert set(family.labels) <= {
         "engine", "app", "op", "outcome", "peer", "type", "phase", "cause", "kind", "reason", "direction", "when",
         "side", "version", "revision", "python", "twisted", "node", "durability", "policy", "path", "state",
-    }  # fmt: skip  # CV-03
+    }  # fmt: skip
     assert family.help.endswith(".")
     assert "|" not in family.help
 
@@ -89,7 +89,7 @@ def test_names_are_unique() -> None:
 def test_thresholds_of_alerts_are_bounds(family: Family) -> None:
     assert list(family.bounds) == sorted(set(family.bounds))
     covered = [threshold for threshold in THRESHOLDS if family.bounds[0] <= threshold <= family.bounds[-1]]
-    assert set(covered) <= set(family.bounds)  # CV-07
+    assert set(covered) <= set(family.bounds)
     assert len(family.bounds) <= 16
 
 
@@ -103,7 +103,7 @@ def test_every_label_set_is_there_from_the_start(metrics: Metrics) -> None:
     assert samples["paxos_peer_rtt_seconds_count{peer=3}"] == 0
     assert samples["paxos_node_info{app=bank,durability=fsync,engine=multipaxos,node=1,policy=sticky}"] == 1
     assert samples["paxos_decided_slot{}"] == -1
-    assert not [key for key in samples if "_created" in key]  # CV-08
+    assert not [key for key in samples if "_created" in key]
 
 
 def test_numbers_of_hot_paths_arrive(metrics: Metrics) -> None:

@@ -38,7 +38,7 @@ PLACES = 1024
 """Removed auctions leave one number in each place, however many there were."""
 
 DURATION_MS = 45_000
-"""How long an auction is open when nobody says anything else. [AV-12]"""
+"""How long an auction is open when nobody says anything else."""
 
 
 class Start(msgspec.Struct, array_like=True, tag=0, frozen=True, gc=False, forbid_unknown_fields=True):
@@ -99,7 +99,7 @@ Outcome = Literal["success", "fail", "exception"]
 
 
 class BidResult(msgspec.Struct, array_like=True, tag=0, frozen=True, gc=False):
-    """What became of a bid. [AU-28]"""
+    """What became of a bid."""
 
     outcome: Outcome
     """success: it is the highest bid. fail: it is not above the highest one, or the auction is over. exception: there

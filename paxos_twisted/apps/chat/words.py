@@ -150,7 +150,7 @@ class ChatSide(ClientSide):
         return f"{self.name} in {self.room}"
 
     def post(self, room: str, body: str) -> Post:
-        """A new message. Its id makes it one message, however often it is sent. [CH-17]"""
+        """A new message. Its id makes it one message, however often it is sent."""
         return Post(room, secrets.token_bytes(16), self.name, body)
 
     def say(self, op: ChatOp, result: ChatResult) -> str:

@@ -54,7 +54,7 @@ SPELLINGS: Final = {
     "-skip_slots": Spelling("--skip-slots"),
     "-client_n": Spelling("--clients"),
 }
-"""Options of the all-in-one run as the chat's text writes them. [CH-23]"""
+"""Options of the all-in-one run as the chat's text writes them."""
 
 
 @click.group(

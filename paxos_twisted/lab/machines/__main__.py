@@ -66,7 +66,7 @@ def lack(world: Machines, one: Situation) -> str:
 
 
 def compare(scenes: Sequence[Scenario]) -> None:
-    """Several clients at once beside one alone, where nothing was broken in either. [L5-113]"""
+    """Several clients at once beside one alone, where nothing was broken in either."""
     quiet = [one for one in scenes if not one.strikes and one.clients]
     alone = next((one for one in quiet if len(one.clients) == 2), None)  # the last row is of all together
     for one in quiet:

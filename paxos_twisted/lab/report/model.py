@@ -117,7 +117,7 @@ class Scenario:
     events: list[dict[str, Any]] = field(default_factory=list)
     """What a story wants to be known of its course."""
     compared: str = ""
-    """Clients at once beside a client alone, when the run has both. [L5-113]"""
+    """Clients at once beside a client alone, when the run has both."""
     raw: dict[str, str] = field(default_factory=dict)
     """Files beside the report, by what they are."""
     about: dict[str, Any] = field(default_factory=dict)

@@ -1,4 +1,4 @@
-"""Auctions: the twelve steps of the text, and one whose primary is killed. [AU-31, AV-22, AV-23]"""
+"""Auctions: the twelve steps of the text, and one whose primary is killed."""
 
 from typing import Any, Final
 

@@ -1,4 +1,4 @@
-"""The chat's experiments: all is well, primaries die, slots are skipped, messages are lost. [CH-22 … 34]
+"""The chat's experiments: all is well, primaries die, slots are skipped, messages are lost.
 
 Every node writes what it applies into a log of its own; in the end these logs are compared, slot by slot.
 """
@@ -46,7 +46,7 @@ async def chat(
 ) -> None:
     """Clients talk, one message behind the other, while the primary dies `kills` times, spread over the run. `read_s`:
     their patience with one node."""
-    first = max(play.world.config.members)  # the first server becomes master by itself [CH-07]
+    first = max(play.world.config.members)  # the first server becomes master by itself
     load = await play.begin(clients, keys=1, first=first, requests=messages, loss=loss, read_s=read_s)
     for number in range(1, kills + 1):
         if skip_slots:

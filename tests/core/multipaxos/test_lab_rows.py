@@ -1,4 +1,4 @@
-"""Rows L5-25 … L5-62 of the requirements, one by one: the lab's own cases, with its numbers.
+"""The Multi-Paxos requirements, one by one: the lab's own cases, with its numbers.
 
 The roles are used alone here, as a student would. Values are plain bytes: a role never looks inside them.
 """
@@ -97,7 +97,7 @@ PROMISE_CASES = [
 def test_l5_28_to_36_what_phase_1_binds(
     nodes: int, adu: int, reported: list[list[tuple[int, int, bytes]]], expected: list[tuple[int, bytes]]
 ) -> None:
-    """The accepts are in increasing, consecutive slot order (L5-28), no-ops one run a hole."""
+    """The accepts are in increasing, consecutive slot order, no-ops one run a hole."""
     proposer = Proposer(n(2), nodes, adu)
     proposer.increase_crnd(above=5)
     outputs = []
@@ -105,7 +105,7 @@ def test_l5_28_to_36_what_phase_1_binds(
     quorum = lists[-(nodes // 2 + 1) :]
     for sender, votes in enumerate(quorum):
         outputs.append(proposer.handle_promise(promise(sender, proposer.crnd, *votes)))
-        # L5-35 (first half): the same promise once more changes nothing
+        # The same promise once more changes nothing
         assert proposer.handle_promise(promise(sender, proposer.crnd, *votes)) is None
     assert outputs[:-1] == [None] * (len(quorum) - 1)
     got = outputs[-1]
