@@ -1,4 +1,4 @@
-"""A real Prometheus and a real Alertmanager with the project's own configuration, for tests and for `provoke`."""
+"""A real Prometheus and a real Alertmanager with the project's own configuration, for tests."""
 
 import json
 import math
@@ -71,12 +71,9 @@ class Prometheus:
         self.address = f"http://127.0.0.1:{port}"
         self._targets = folder / "targets"
 
-    def set_targets(self, name: str, text: str | None) -> None:
-        """Scrape what a file of targets names, or no longer. Prometheus notices by itself."""
+    def set_targets(self, name: str, text: str) -> None:
+        """Scrape what a file of targets names. Prometheus notices by itself."""
         path = self._targets / f"{name}.yml"
-        if text is None:
-            path.unlink(missing_ok=True)
-            return
         unfinished = path.with_suffix(".new")
         unfinished.write_text(text, encoding="utf-8")
         unfinished.replace(path)

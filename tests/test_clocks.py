@@ -43,7 +43,6 @@ DATES = {
     ("paxos_twisted/observe/metrics.py", "time.time"): "when the machine was started",
     ("paxos_twisted/lab/local/harmed.py", "time.time"): "sets a clock ahead",
     ("paxos_twisted/lab/local/harmed.py", "time.time_ns"): "the same",
-    ("prometheus/provoke.py", "time.time"): "pretends to be a machine with another date",
     ("ansible/library/paxos_facts.py", "time.time"): "compares the machines' dates",
 }
 """Where a date is meant, and why. Nobody subtracts these from each other to see how long something took."""

@@ -6,7 +6,6 @@ pytest does not find this file by its name.
 
 import json
 import os
-import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -38,7 +37,7 @@ def test_what_the_pages_say_of_machines_works_as_typed(run: Run, tmp_path: Path)
 
     typed = "".join(block.text for page in PAGES for block in blocks(page) if block.kind == "sh" and not block.is_run)
     assert "failover_test.yml" in typed
-    typed = re.sub(r"^(.*?) +# must fail.*", r"\1 && exit 1", typed.replace("/tmp/", f"{tmp_path}/"), flags=re.M)
+    typed = typed.replace("/tmp/", f"{tmp_path}/")
     ours = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "VIRTUAL_ENV"))}
     with (tmp_path / "said").open("w") as said:
         done = subprocess.run(

@@ -130,13 +130,16 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
 def versions(run: Run, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Versions]:
     """The options that deploy the "next" version, and a "broken" one. They are built while the first tests wait."""
     folder = tmp_path_factory.mktemp("versions")
-    run(sys.executable, "tools/seeded_bug.py", "no-session-table", "--out", str(folder / "broken"))
-    for name in load(ANSIBLE / "tools" / "release.py").SOURCES:
-        place = folder / "next" / name
+    for version, name in product(("next", "broken"), load(ANSIBLE / "tools" / "release.py").SOURCES):
+        place = folder / version / name
         place.parent.mkdir(parents=True, exist_ok=True)
         (shutil.copytree if (ANSIBLE.parent / name).is_dir() else shutil.copy2)(ANSIBLE.parent / name, place)
     with (folder / "next/paxos_twisted/__init__.py").open("a") as file:
         file.write("\nfrom paxos_twisted.lab.next_version import pretend\npretend()\n")
+    # Disable request deduplication, so that retried commands are applied twice and failover_test.yml must fail.
+    with (folder / "broken/paxos_twisted/node/options.py").open("a") as file:
+        file.write("\nfrom paxos_twisted.lab.simulator.mutants import MUTANTS\n")
+        file.write("MUTANTS['no-session-table'].patch(setattr)\n")
 
     def build(source: Path) -> tuple[str, ...]:
         words = (f"--target=3.11-{platform.machine()}", f"--source={source}", f"--out={source}-built")
