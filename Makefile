@@ -34,15 +34,6 @@ help: ## list these commands
 setup: $(VENV)/.all ## install everything into .venv, including Ansible (other commands install only what they need)
 	@echo "Ready. The programs are in $(BIN); to call them by their names: source $(BIN)/activate"
 
-# Install the package in editable mode; $(1) is "." with optional extras. Where env supports it, the console scripts
-# block SIGINT until Python can exit without a traceback (see paxos_twisted/programs.py).
-define install_package
-$(PIP) install --quiet --editable '$(1)'
-if /usr/bin/env --block-signal=INT true 2>/dev/null; then \
-  sed -i '1s|^#!/|#!/usr/bin/env -S --block-signal=INT /|' $$(grep -ls paxos_twisted.programs $(BIN)/*); \
-fi
-endef
-
 # The stamp is written last, so a set-up that was interrupted is done again. Source files are used in place (an editable
 # install); only pyproject.toml can make the environment stale.
 $(READY): pyproject.toml
@@ -61,7 +52,7 @@ $(READY): pyproject.toml
 	@echo "Setting up $(VENV) (first run only) ..."
 	@$(BIN)/python -m pip --version >/dev/null 2>&1 || $(PYTHON) -m venv --clear $(VENV)
 	@$(PIP) install --quiet --upgrade 'pip>=25.1'
-	@$(call install_package,.)
+	@$(PIP) install --quiet --editable '.'
 	@$(BIN)/python -m compileall -q paxos_twisted client # also for programs that are not started by make
 	@touch $@
 
@@ -72,7 +63,7 @@ $(DEV): $(READY)
 
 $(VENV)/.lab: $(READY)
 	@echo "Installing Ansible ..."
-	@$(call install_package,.[ansible])
+	@$(PIP) install --quiet --editable '.[ansible]'
 	@touch $@
 
 $(VENV)/.all: $(DEV) $(VENV)/.lab
@@ -178,8 +169,8 @@ $(VENV)/.docs: $(DEV)
 	@$(PIP) install --quiet --group docs
 	@touch $@
 
-wheel: $(DEV) ## build dist/*.whl: everything, and the client library alone
-	@$(PIP) wheel --quiet --no-deps --no-build-isolation --wheel-dir dist . ./client
+wheel: $(DEV) ## build dist/*.whl
+	@$(PIP) wheel --quiet --no-deps --no-build-isolation --wheel-dir dist .
 	@ls dist/*.whl
 
 clean: ## remove what these commands made, except recorded reports

@@ -2,6 +2,7 @@
 elsewhere. That is right, but a test that counts slots, leaders or reconnects must rule it out. These do."""
 
 import sys
+from pathlib import Path
 from typing import Final
 
 from paxos_twisted.lab.local.cluster import LocalCluster
@@ -19,7 +20,7 @@ PATIENT: Final = ("--dial-timeout=10s", "--read-timeout=10s", "--write-timeout=1
 def program(name: str) -> list[str]:
     """The words that start one of our programs as its console script does, with patience. Later options win."""
     patience = PATIENT if name.endswith("client") else ("--timeout=60s",) if name == "paxosctl" else ()
-    return [sys.executable, "-c", f"from paxos_twisted.programs import {name}; {name}()", *patience]
+    return [str(Path(sys.executable).with_name(name)), *patience]
 
 
 def at_rest(cluster: LocalCluster) -> dict[NodeId, NodeStatus]:

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
-from environments import build, install
+from environments import build
 
 ROOT = Path(__file__).resolve().parent.parent
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
@@ -34,26 +34,6 @@ def run(command: Sequence[object], cwd: Path) -> str:
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The wheel, built as `make wheel` does."""
     return build(ROOT, tmp_path_factory.mktemp("dist"))
-
-
-def test_the_client_alone_is_installed_without_the_nodes(tmp_path: Path) -> None:
-    """docs/python.md says so. Each client is made, and finds nobody; for that it needs all its modules."""
-    python = install(build(ROOT / "client", tmp_path), tmp_path / "venv")
-    rooms = {path.name for path in (tmp_path / "venv" / "wheel" / "paxos_twisted").iterdir() if path.is_dir()}
-    assert rooms == {"apps", "config", "core", "net", "wire"}
-    code = """if True:
-        from paxos_twisted_client import Refused, connect
-        for name in ("kv", "bank", "chat", "auction"):
-            with connect(None, name, nodes="127.0.0.1:1", identity="clear", timeout_s=0.1) as client:
-                call = {"kv": lambda: client.get("a"), "bank": lambda: client.balance(1),
-                        "chat": lambda: client.history("a"), "auction": lambda: client.status("a")}[name]
-                try:
-                    call()
-                except Refused as refused:
-                    print(name, refused.reason)
-    """
-    said = run([python, "-c", code], tmp_path)
-    assert said.splitlines() == ["kv timeout", "bank timeout", "chat timeout", "auction timeout"]
 
 
 @pytest.fixture(scope="module")

@@ -5,8 +5,7 @@ An `sh` block is a script, and a `python` block that begins with `# NAME.py` is 
 run in a test stand behind a comment that readers do not see, `<!-- not run: WHY -->`; where it is a page's first line,
 it speaks of the whole page. A comment `<!-- answer: TEXT -->` says what one answers when a program asks.
 
-They run where nothing else is installed than the wheel and what it requires; programs that use the client library, with
-that alone. Only who has made the whole project, as README asks, has its tools, too: so pages about these say so.
+The blocks run in an environment that contains only the wheel and its dependencies.
 """
 
 import contextlib
@@ -28,8 +27,6 @@ ROOT = Path(__file__).resolve().parents[1]
 PAGES = [ROOT / "README.md", *sorted({*(ROOT / "docs").rglob("*.md"), *ROOT.glob("*/README.md")})]
 SCRIPTS = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["scripts"]
 
-CLIENT_ALONE: Final = ROOT / "docs" / "python.md"
-"""Its Python programs need only the client library, as it says."""
 IN_REPOSITORY: Final = ROOT / "prometheus" / "README.md"
 """Uses files that are in no wheel."""
 
@@ -82,7 +79,7 @@ def script(block: Block) -> str:
     if file := re.match(r"# (\w+\.py)\n", block.text):
         return f"cat >{file[1]} <<'END OF THE BLOCK'\n{block.text}END OF THE BLOCK\n"
     if block.kind == "python":
-        return f"python-of-the-page - <<'END OF THE BLOCK'\n{block.text}END OF THE BLOCK\n"
+        return f"python - <<'END OF THE BLOCK'\n{block.text}END OF THE BLOCK\n"
     if block.kind == "sh":
         return block.text
     commands = re.findall(r"^\$ ((?:.*\\\n)*.*\n)", block.text, re.MULTILINE)
@@ -124,21 +121,10 @@ def end_all_in(folder: Path) -> None:
 RUN = {page: [block for block in blocks(page) if block.is_run] for page in PAGES}
 
 
-class Pythons(NamedTuple):
-    """Who has installed only this."""
-
-    package: Path
-    client: Path
-
-
 @pytest.fixture(scope="module")
-def pythons(tmp_path_factory: pytest.TempPathFactory) -> Pythons:
-    """Made as users do it."""
-    made = [
-        install(build(project, tmp_path_factory.mktemp("wheel")), tmp_path_factory.mktemp("environment") / "venv")
-        for project in (ROOT, ROOT / "client")
-    ]
-    return Pythons(*made)
+def python(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Install the wheel into a new environment and return its interpreter."""
+    return install(build(ROOT, tmp_path_factory.mktemp("wheel")), tmp_path_factory.mktemp("environment") / "venv")
 
 
 def case(page: Path) -> object:
@@ -149,7 +135,7 @@ def case(page: Path) -> object:
 
 @pytest.mark.integration
 @pytest.mark.parametrize("page", [case(page) for page in PAGES if RUN[page]])
-def test_what_a_page_says_works_as_typed(page: Path, pythons: Pythons, tmp_path: Path) -> None:
+def test_what_a_page_says_works_as_typed(page: Path, python: Path, tmp_path: Path) -> None:
     folder = tmp_path / "here"
     programs = folder / ".venv" / "bin"
     programs.mkdir(parents=True)
@@ -160,12 +146,10 @@ def test_what_a_page_says_works_as_typed(page: Path, pythons: Pythons, tmp_path:
     if page == IN_REPOSITORY:
         shutil.copytree(ROOT / "prometheus" / "rules", folder / "prometheus" / "rules")
         shutil.copy(ROOT / "prometheus" / "prometheus.yml", folder / "prometheus")
-    python = pythons.package
     for name, place in (SCRIPTS | {"twistd": "twisted.scripts.twistd:run"}).items():
         module, function = place.split(":")
         (programs / name).write_text(f"#!{python}\nfrom {module} import {function}\n{function}()\n")
-    for name, wanted in ("python", python), ("python-of-the-page", pythons.client if page == CLIENT_ALONE else python):
-        (programs / name).write_text(f'#!/bin/sh\nexec {wanted} "$@"\n')
+    (programs / "python").write_text(f'#!/bin/sh\nexec {python} "$@"\n')
     for program in programs.iterdir():
         program.chmod(0o755)
     marked = [f"echo '--- {page.name}:{block.line}' >&2\n{script(block)}" for block in RUN[page]]

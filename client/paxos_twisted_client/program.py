@@ -4,6 +4,7 @@
 program may add commands of its own to the group, and a manual mode of its own; `pool_maker` and `react` are for those.
 """
 
+import gc
 import os
 import secrets
 import signal
@@ -28,7 +29,7 @@ from paxos_twisted.apps.words import ClientSide, Field, FormError, Verb
 from paxos_twisted.clock import monotonic_reactor
 from paxos_twisted.identity import OPERATOR
 from paxos_twisted.limits import COMMAND_BYTES_MAX, SERIES_MAX
-from paxos_twisted.process import tune_garbage_collection
+from paxos_twisted.process import GC_THRESHOLD, tune_garbage_collection
 from paxos_twisted.streams import EXIT_INTERRUPTED, OutputError, tell_unwritten
 from paxos_twisted_client.arguments import DataCommand
 from paxos_twisted_client.bench import Bench, BenchPlan, Mark
@@ -399,6 +400,8 @@ def bottom_line(side: ClientSide, pool: Pool, cluster: str) -> str:
 
 
 def _run_bench(side: ClientSide, settings: Settings, **given: Any) -> None:
+    gc.freeze()  # Keep garbage collection pauses out of the measured latencies.
+    gc.set_threshold(GC_THRESHOLD)
     from paxos_twisted_client.report import bench_exit_code, print_json, print_tables  # noqa: PLC0415 - only here
 
     if len(given["ats"]) != len(given["runs"]):

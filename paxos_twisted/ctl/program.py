@@ -1,6 +1,7 @@
 """What paxosctl, paxoscluster and paxossim have in common: any terminal will do, and ctrl-C is no failure."""
 
 import codecs
+import gc
 import io
 import sys
 from collections.abc import Mapping
@@ -10,6 +11,7 @@ from typing import Any, Final
 
 import click
 
+from paxos_twisted.process import GC_THRESHOLD
 from paxos_twisted.streams import EXIT_INTERRUPTED
 
 ERRORS: Final = "plain"
@@ -48,6 +50,7 @@ class Program(click.Group):
         for stream in (sys.stdout, sys.stderr):
             if isinstance(stream, io.TextIOWrapper):
                 stream.reconfigure(errors=ERRORS)
+        gc.set_threshold(GC_THRESHOLD)  # Simulations and history checks allocate heavily.
         return super().main(*args, **more)
 
     def invoke(self, ctx: click.Context) -> Any:

@@ -1,5 +1,5 @@
 """`python -m paxos_twisted.node` is `paxosnode`."""
 
-from paxos_twisted.programs import paxosnode
+from paxos_twisted.node.options import main
 
-paxosnode()
+main()

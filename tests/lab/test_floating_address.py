@@ -161,7 +161,7 @@ class Machines:
 
     def client(self) -> "subprocess.Popen[str]":
         """A bankclient that is told the floating address and nothing else, and takes commands through a pipe."""
-        start = "from paxos_twisted.programs import bankclient; bankclient()"
+        start = "from paxos_twisted_client.bankclient import main; main()"
         to = [
             "--nodes",
             f"{FLOATING}:7101",

@@ -25,7 +25,7 @@ class ClientRun:
         """
         self.output = output
         self.errors = output.with_name(output.name + ".err")
-        start = f"from paxos_twisted.programs import {program}; {program}()"
+        start = f"from paxos_twisted_client.{program} import main; main()"
         with output.open("wb") as out, self.errors.open("wb") as err:
             self._process = subprocess.Popen(
                 [sys.executable, "-c", start, *arguments, "--config", str(config)],

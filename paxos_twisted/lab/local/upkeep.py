@@ -29,7 +29,7 @@ def paxosctl(config: Path, *words: object, ahead: int = 0) -> str:
         ClusterError: it failed.
     """
     version = f"from paxos_twisted.lab.next_version import pretend; pretend({ahead}); " if ahead else ""
-    program = [sys.executable, "-c", f"{version}from paxos_twisted.programs import paxosctl; paxosctl()"]
+    program = [sys.executable, "-c", f"{version}from paxos_twisted.ctl.main import main; main()"]
     program += [f"--config={config}", f"--timeout={TIMEOUT_S * crowd():.0f}s"]
     patience_s = PATIENCE_S * crowd()
     try:

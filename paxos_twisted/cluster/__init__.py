@@ -1,1 +1,0 @@
-"""The former place of `paxos_twisted.lab.local`."""
