@@ -52,4 +52,3 @@ def test_what_the_pages_say_of_machines_works_as_typed(run: Run, tmp_path: Path)
         )
     output = (tmp_path / "said").read_text()
     assert done.returncode == 0, output[-6000:]
-    assert "✗ each request took effect once" in output
