@@ -161,7 +161,6 @@ class NodeConnection(Protocol):
         """Reads need no slot here."""
         self.user = 0
         """By which number the node knows us."""
-        self.strays = 0  # replies to requests that nobody here waits for
         self.is_paused = False
         self.is_over = False  # no more callbacks to the owner
         self._reactor = reactor
@@ -373,9 +372,7 @@ class NodeConnection(Protocol):
         sessions = self._owner.sessions
         for answer in answers:
             session = sessions.get(answer.client)
-            if session is None:
-                self.strays += 1
-            else:
+            if session is not None:
                 session.end(answer.seq, answer.result)
 
     def _on_reply(self, reply: Any) -> None:

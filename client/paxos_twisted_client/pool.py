@@ -285,7 +285,6 @@ class Pool:
             return
         session = self.sessions.get(reply.client)
         if session is None:
-            connection.strays += 1
             return
         if not session.on_reply(connection, reply):
             return
