@@ -270,7 +270,7 @@ TRUNCATE_BYTES: Final = 1024 * 1024
 PIECE_READS_MAX: Final = 64
 """Reads of snapshot pieces that wait for the disk. Further ones are answered "gone"; the peer asks again."""
 
-STATE_EXCESS_MIB: Final = 80
+STATE_EXCESS_MIB: Final = 65
 """How far the state may grow beyond that, as it is looked at every `Limits.shards` slots only."""
 
 STATE_MIB_MAX: Final = 65_536
@@ -282,8 +282,8 @@ ROW_BYTES: Final = 100
 DUE_OPERATIONS_MAX: Final = 256
 """Operations whose time has come that a node proposes at once; the others follow 100 ms later."""
 
-FEED_TOPIC_CHARACTERS_MAX: Final = 512
-"""The name of a topic that clients follow: a room, an auction, a key."""
+FEED_TOPIC_CHARACTERS_MAX: Final = 64
+"""The name of a topic that clients follow: a room, an auction."""
 
 FEEDS_PER_CONNECTION_MAX: Final = 64
 """Topics that one connection follows. One more is a protocol error."""

@@ -23,8 +23,6 @@ class DataCommand(click.Command):
     """A command that accepts negative numbers as arguments and still rejects unknown options.
 
     Click's `ignore_unknown_options` would allow negative numbers too, but it turns mistyped options into data.
-
-    A trailing variadic argument is the command line of a child process: option parsing stops at its first word.
     """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -36,8 +34,6 @@ class DataCommand(click.Command):
             if isinstance(param, click.Option) and not (param.is_flag or param.count)
             for name in param.opts
         }
-        arguments = [param for param in params if isinstance(param, click.Argument)]
-        runs_child = bool(arguments) and arguments[-1].nargs == -1
         options: list[str] = []
         positional: list[str] = []
         words = iter(args)
@@ -53,8 +49,6 @@ class DataCommand(click.Command):
                 options.append(word)
             else:
                 positional.append(word)
-                if runs_child and len(positional) == len(arguments):
-                    break
         return super().parse_args(ctx, [*options, "--", *positional, *words])
 
 

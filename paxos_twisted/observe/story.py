@@ -121,8 +121,7 @@ def _values(op: msgspec.Struct) -> Iterable[str]:
 _fields: Final = cache(msgspec.structs.fields)
 """It reads annotations each time."""
 
-_TECHNICAL: Final = frozenset({"kind", "id", "at", "owner"})
-"""The number of an owner is a secret, too."""
+_TECHNICAL: Final = frozenset({"kind", "id", "at"})
 
 
 def _clients(commands: Sequence[AnyCommand]) -> tuple[str, ...]:

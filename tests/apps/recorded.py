@@ -117,7 +117,6 @@ class Hostile:
 
     def kv(self) -> Any:
         key, value = self.name(400), self.rng.choice((b"", b"1", b"2", b"\xff\0", bytes(65537)))
-        other, owner = kv.Pair(self.name(400), self.rng.choice((None, b"1"))), self.rng.choice((1, 2, 2**63 - 1))
         return self.rng.choice(
             (
                 kv.Get(key),
@@ -126,12 +125,6 @@ class Hostile:
                 kv.Put(self.rng.choice(("", key)), value) if self.rng.random() < 0.05 else kv.Delete(key),
                 kv.CompareAndSet(key, self.rng.choice((None, b"1", b"")), value[:5]),
                 kv.List(key[: self.rng.randint(0, 2)], self.rng.choice(("", key)), self.rng.choice((1, 7, 1000))),
-                kv.Look((key, other.key)),
-                kv.Update((other, kv.Pair(key, value)), self.rng.choice(((), (kv.Pair(key, b"1"),))), (other,)),
-                kv.KeepAlive(owner, self.rng.choice((0, 1, 1000))),
-                kv.Hold(key, value[:5], owner, self.rng.random() < 0.7),
-                kv.Hold(key, value, owner, self.rng.random() < 0.7),
-                kv.Release(owner, (key, other.key), self.rng.choice((0, 0, 1, 5))),
             )
         )
 

@@ -13,7 +13,7 @@ from paxos_twisted.apps.auction.limits import AUCTIONS_LISTED_MAX
 from paxos_twisted.apps.chat import state_machine as chat
 from paxos_twisted.apps.chat.limits import CHAT_PAGE_MESSAGES_MAX
 from paxos_twisted.apps.kv import state_machine as kv
-from paxos_twisted.apps.kv.limits import KV_OWNER_KEYS_MAX, KV_PAGE_KEYS_MAX
+from paxos_twisted.apps.kv.limits import KV_PAGE_KEYS_MAX
 from paxos_twisted.core.application import Application
 from paxos_twisted.core.replicated import ReplicatedState, digest_of, pieces_of
 from paxos_twisted.types import Slot
@@ -45,20 +45,7 @@ def counted() -> Iterator[Steps]:
 
 def kv_op(rng: Random) -> Any:
     key = f"key/{rng.randrange(3000)}"
-    keys = tuple(f"key/{rng.randrange(3000)}" for _ in range(rng.choice([0, 1, 5, 128])))
-    pairs = tuple(kv.Pair(key, rng.choice([None, b"x"])) for key in keys)
-    owner = rng.randrange(1, 20)
-    match rng.randrange(14):
-        case 8:
-            return kv.Look(keys)
-        case 9:
-            return kv.Update(pairs, pairs[:1]) if rng.random() < 0.5 else kv.Update((), pairs, pairs)
-        case 10 | 11:
-            return kv.Hold(f"key/{owner}/{rng.randrange(200)}", b"x", owner, rng.random() < 0.5)
-        case 12:
-            return kv.KeepAlive(owner, 1000)
-        case 13:
-            return kv.Release(owner, tuple(f"key/{owner}/{number}" for number in range(rng.choice([1, 128]))))
+    match rng.randrange(8):
         case 0:
             return kv.Delete(key)
         case 1:
@@ -136,25 +123,6 @@ def test_what_is_derived_is_the_same_after_a_snapshot(make: Callable[[], Any], d
         op = draw(rng)
         assert state.application.apply(op, 1) == other.application.apply(op, 1)
     assert derived(other.application) == derived(state.application)
-
-
-@pytest.mark.parametrize("count", [3, 7, 128])
-def test_keys_that_are_written_together_are_not_much_cheaper(count: int) -> None:
-    """Beside what the store does, each row is counted for its user."""
-    keys = tuple(map(str, range(count)))
-    pairs = tuple(kv.Pair(key, b"") for key in keys)
-    for op in kv.Update(pairs), kv.Update((), pairs[:1], pairs), kv.Release(1, keys):
-        assert kv.KeyValueStore().price(op) >= count / 3
-
-
-def test_a_release_is_cheap_however_many_keys_the_owner_keeps() -> None:
-    store = kv.KeyValueStore()
-    store.apply(kv.KeepAlive(1, 1000), 1)
-    for number in range(KV_OWNER_KEYS_MAX):
-        store.apply(kv.Hold(str(number), b"", 1), 1)
-    with counted() as steps:
-        store.apply(op := kv.Release(1, ("0",)), 1)
-    assert steps.count <= STEPS_PER_PRICE * store.price(op)
 
 
 def test_auctions_are_due_in_the_order_of_their_deadlines() -> None:

@@ -2,7 +2,6 @@
 
 from random import Random
 
-import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -16,24 +15,15 @@ from paxos_twisted.apps.kv.state_machine import (
     Different,
     Done,
     Get,
-    Hold,
     KeyValueStore,
     KvOp,
     KvResult,
     List,
-    Locked,
-    Look,
-    Otherwise,
     Page,
-    Pair,
     Put,
-    Update,
     Value,
-    Values,
 )
-from paxos_twisted.apps.kv.users import KvUsers
 from paxos_twisted.apps.rules import Prepared
-from paxos_twisted.apps.users import Habits
 from paxos_twisted.check.command import check_recorded
 from paxos_twisted.check.exactly_once import check_answers
 from paxos_twisted.check.explain import explain
@@ -44,8 +34,6 @@ Row = tuple[KvOp, KvResult | None, int, int]
 """Operation, answer (None: unknown), call, end."""
 
 A, B = b"A", b"B"
-LOCK, YOURS = Hold("k", A, 7, is_lock=True), Hold("k", B, 8, is_lock=True)
-SWAP = Update((Pair("k", B),), (Pair("k", A),), (Pair("l", B),))
 
 
 def recorded(rows: list[Row]) -> History[KvOp, KvResult]:
@@ -89,17 +77,6 @@ def judged(rows: list[Row], *, fresh: bool = True) -> Outcome:
         ),
         pytest.param([(List("x"), Page((), False), 0, 1)], id="a list of nothing"),
         pytest.param([(List("x"), None, 0, 1), (Put("x", A), Done(), 0, 1)], id="a list without an answer"),
-        pytest.param(
-            [(LOCK, Locked(1), 0, 1), (Get("k"), Value(None), 2, 3), (YOURS, Locked(2), 4, 5)],
-            id="a lock may end at any time",
-        ),
-        pytest.param([(LOCK, None, 0, 1), (LOCK, Locked(4), 2, 3), (YOURS, Different(True), 4, 5)], id="locked twice"),
-        pytest.param([(LOCK, None, 0, 1), (Get("k"), Value(None), 2, 3), (YOURS, Locked(4), 4, 5)], id="or never"),
-        pytest.param(
-            [(SWAP, Otherwise(), 0, 9), (Put("k", A), Done(), 1, 2), (Look(("k", "l")), Values((A, B)), 3, 4)],
-            id="an update before a write",
-        ),
-        pytest.param([(SWAP, None, 0, 1), (Look(("k", "l")), Values((None, B)), 3, 4)], id="an update without answer"),
     ],
 )
 def test_true_histories(rows: list[Row]) -> None:
@@ -127,24 +104,6 @@ def test_true_histories(rows: list[Row]) -> None:
         ),
         pytest.param([(Put("b", A), Done(), 0, 1), (List(), Page((), False), 2, 3)], id="a list misses a key"),
         pytest.param([(List(), Page((("a", A),), False), 0, 1)], id="a list shows what nobody wrote"),
-        pytest.param([(LOCK, Locked(1), 0, 1), (YOURS, Locked(1), 2, 3)], id="a number is given twice"),
-        pytest.param(
-            [(LOCK, Locked(1), 0, 1), (Get("k"), Value(None), 2, 3), (Get("k"), Value(A), 4, 5)], id="the dead return"
-        ),
-        pytest.param(
-            [(LOCK, Locked(1), 0, 1), (Put("k", B), Done(), 2, 3), (Get("k"), Value(None), 4, 5)],
-            id="what was given to everybody ends with its old owner",
-        ),
-        pytest.param([(SWAP, Done(), 0, 1)], id="an update whose condition was not true"),
-        pytest.param([(SWAP, Otherwise(), 0, 1), (Look(("k", "l")), Values((None, None)), 2, 3)], id="a lost update"),
-        pytest.param(
-            [
-                (Update((Pair("a", A), Pair("b", A))), Done(), 0, 9),
-                (Get("a"), Value(A), 1, 2),
-                (Get("b"), Value(None), 3, 4),
-            ],
-            id="half an update",
-        ),
         pytest.param(
             [
                 (Put("a", A), Done(), 0, 1),
@@ -186,9 +145,6 @@ def test_a_store_that_was_in_use_before_is_believed_once() -> None:
         (List("x"), Page((("a", A),), False), "its keys are not in order, or not those asked for"),
         (List("", "", 1), Page((("a", A), ("b", A)), False), "no page has that length"),
         (CompareAndSet("a", None, A), Different(False), "that was expected"),
-        (LOCK, Done(), "that is the answer to another request"),
-        (SWAP, Different(True), "that is the answer to another request"),
-        (Look(("a",)), Values(()), "these are more values, or fewer"),
     ],
 )
 def test_answers_that_fit_no_state(op: KvOp, result: KvResult, wrong: str) -> None:
@@ -221,8 +177,6 @@ def drawn(rng: Random, clients: int, steps: int) -> History[KvOp, KvResult]:
             op: KvOp = rng.choice(
                 [Get(key), Put(key, value), Delete(key), CompareAndSet(key, rng.choice([None, A]), value), List()]
             )
-            if rng.random() < 0.4:
-                op = KvUsers().draw(rng.random, Habits(accounts=3, transfer_share=0.5), client)
             if rng.random() < 0.1:
                 op = List(rng.choice(["c", ""]), rng.choice(["", "b"]), rng.randrange(1, 4))
             seqs[client] += 1
@@ -230,8 +184,6 @@ def drawn(rng: Random, clients: int, steps: int) -> History[KvOp, KvResult]:
             open_ops[client] = seqs[client], op, None
             continue
         seq, op, result = open_ops[client]
-        for end in store.due(time * 50):
-            store.apply(end, 0)
         if result is None:
             open_ops[client] = seq, op, store.apply(op, client)
         elif rng.random() < 0.1 and not isinstance(op, Get | List):
@@ -254,18 +206,6 @@ def test_whatever_a_store_answers_is_linearizable_and_lies_are_found(seed: int) 
         lie = rng.choice(pages)
         lie.result = Page((("b", b"nobody wrote that"),), False)
         assert check_recorded(KvModel(), made).outcome is Outcome.VIOLATION
-
-
-@settings(max_examples=60, deadline=None)
-@given(st.integers(0, 10**6))
-def test_operations_and_answers_are_read_as_they_were_written(seed: int) -> None:
-    model = KvModel()
-    for one in drawn(Random(seed), 4, 60).operations:
-        assert model.read_op(msgspec.json.encode(model.write_op(one.op))) == one.op
-        assert model.say_op(one.op)
-        if one.result is not None:
-            assert model.read_result(msgspec.json.encode(model.write_result(one.result))) == one.result
-            assert model.say_result(one.op, one.result)
 
 
 def test_the_model_asks_for_the_history_first() -> None:

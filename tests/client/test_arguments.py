@@ -44,8 +44,6 @@ def test_every_command_rejects_unknown_options(module: str, option: str) -> None
     [
         ("put k --bogus=10", "No such option"),
         ("put --bogus -- k", "No such option"),
-        ("hold k --bogus true", "No such option"),
-        ("lock k --bogus true", "No such option"),
         ("put k v --config", "requires an argument"),
     ],
 )
@@ -62,9 +60,7 @@ def test_invalid_option_between_arguments_exits_with_2(line: str, message: str) 
         ("put k -", {"value": "-"}),
         ("put k -- --timeout", {"value": "--timeout", "timeout": None}),
         ("put -- -k --", {"key": "-k", "value": "--"}),
-        ("watch -1", {"key": "-1"}),
-        ("hold k -5 ls --all -- -c", {"value": "-5", "command": ("ls", "--all", "--", "-c")}),
-        ("lock k --wait 1s -- ls -l", {"wait": 1, "command": ("ls", "-l")}),
+        ("get -1", {"key": "-1"}),
     ],
 )
 def test_values_may_start_with_a_dash(line: str, expected: dict[str, object]) -> None:

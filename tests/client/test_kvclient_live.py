@@ -4,7 +4,6 @@ import asyncio
 import json
 import os
 import re
-import shlex
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -15,7 +14,7 @@ from typing import Any
 import pexpect
 import pytest
 from calm import STEADY, at_rest, program
-from paxos_twisted_client import Refused, connect
+from paxos_twisted_client import connect
 
 from paxos_twisted.apps.kv.limits import KV_VALUE_BYTES_MAX
 from paxos_twisted.check.command import check_history
@@ -47,12 +46,6 @@ def kv(cluster: LocalCluster, *words: object, given: bytes = b"") -> "subprocess
         env=environment,
         check=False,
     )
-
-
-def kv_before(cluster: LocalCluster, verb: str, *words: str) -> "subprocess.CompletedProcess[bytes]":
-    """The same for commands that run another one, which stands last."""
-    words = (*KVCLIENT, verb, "--config", str(cluster.config_path), *words)
-    return subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, timeout=LIMIT_S, check=False)
 
 
 def test_single_commands(cluster: LocalCluster) -> None:
@@ -217,13 +210,12 @@ def test_a_program_counts_right_while_the_leader_dies(cluster: LocalCluster) -> 
                     await kv.once(name).add(key, amount)
 
     with connect(cluster.config_path, timeout_s=60) as kv, ThreadPoolExecutor(4) as threads:
-        changes = kv.changes("count")
         with pytest.raises(TypeError, match=r"a whole number, not 1\.5"):
             kv.add("count", 1.5)  # type: ignore[arg-type]
-        assert next(changes) is None
+        assert kv.get("count") is None
         counting = threads.submit(asyncio.run, count())
         adding = [threads.submit(kv.add, "count") for _ in range(20)]
-        assert next(changes) is not None
+        adding[0].result()
         leader = cluster.leader()
         cluster.kill(leader)
         for future in counting, *adding:
@@ -251,56 +243,3 @@ def test_a_program_that_is_killed_again_and_again_counts_each_event_once(cluster
     done = subprocess.run(words, capture_output=True, timeout=LIMIT_S, check=True)
     assert done.stdout.split() == [str(number).encode() for number in range(1, 301)]
     assert kv(cluster, "get", "events").stdout == b"300"
-
-
-def test_one_program_does_a_job_and_the_next_goes_on_when_it_and_the_leader_die(cluster: LocalCluster) -> None:
-    code = """if True:
-        import sys, time
-        from paxos_twisted_client import connect
-        with connect(sys.argv[1], silence_s=5, timeout_s=60) as kv:
-            kv.put("workers/1", "here", temporary=True)
-            with kv.lock("job", name="first") as lock:
-                print(lock.number, flush=True)
-                time.sleep(1000)
-    """
-
-    async def wait() -> tuple[int, bytes | None]:
-        async with connect(cluster.config_path, timeout_s=60) as kv, kv.lock("job", name="second") as lock:
-            await kv.update({"done": "by the second"}, when={lock.key: lock.value, "workers/1": None})
-            return lock.number, await kv.get("job")
-
-    words = [sys.executable, "-c", code, str(cluster.config_path)]
-    with connect(cluster.config_path, timeout_s=60) as kv, ThreadPoolExecutor(1) as threads:
-        with subprocess.Popen(words, stdout=subprocess.PIPE) as program:
-            assert program.stdout is not None
-            first = int(program.stdout.readline())
-            with pytest.raises(Refused, match=r"first [0-9a-f]+ has the lock job"), kv.lock("job", wait_s=0):
-                pass
-            workers = kv.changes("workers/1")
-            assert next(workers) == b"here"
-            waiting = threads.submit(asyncio.run, wait())
-            leader = cluster.leader()
-            cluster.kill(leader)
-            program.kill()
-        assert next(workers) is None
-        number, holder = waiting.result()
-        assert number > first
-        assert holder is not None
-        assert holder.startswith(b"second ")
-        assert kv.get_many("job", "done") == {"job": None, "done": b"by the second"}
-        cluster.start(leader)
-        cluster.wait_ready()
-
-
-def test_a_command_runs_with_a_lock_or_a_key(cluster: LocalCluster) -> None:
-    here = f"{' '.join(map(shlex.quote, KVCLIENT))} --config {cluster.config_path}"
-    told = f"{here} get lock; {here} list held --output json; {here} update 'a=1' 'lock'; exit 7"
-    done = kv_before(cluster, "lock", "--name", "me", "lock", "sh", "-c", told)
-    assert done.returncode == 7
-    assert done.stdout.startswith(b"me ")
-    assert done.stderr == b"not done: lock exists\n"
-    done = kv_before(cluster, "hold", "held/1", "x", "sh", "-c", f"{here} list held --output json")
-    assert json.loads(done.stdout)["result"] == {"pairs": [["held/1", "x"]], "more": False, "held": ["held/1"]}
-    assert kv(cluster, "get", "held/1").returncode == 1
-    assert kv(cluster, "watch", "held/1", "--count", "1").stdout == b"(nothing)\n"
-    assert b"there is no program 'nosuch' here" in kv_before(cluster, "lock", "a", "nosuch").stderr

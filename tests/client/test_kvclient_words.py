@@ -19,17 +19,12 @@ from paxos_twisted.apps.kv.state_machine import (
     KvOp,
     KvResult,
     List,
-    Otherwise,
     Page,
-    Pair,
     Put,
-    Update,
     Value,
 )
 from paxos_twisted.apps.kv.words import KV
 from paxos_twisted.apps.words import FormError
-
-PAIRS = (Pair("a", b"1"), Pair("b", None))
 
 
 @pytest.fixture(autouse=True)
@@ -53,8 +48,6 @@ def run(*arguments: str) -> Result:
         ("create a 1", CompareAndSet("a", None, b"1")),
         ("cas a 1 ''", CompareAndSet("a", b"1", b"")),
         ("delete a", Delete("a")),
-        ("update 'a=1 b \"c d\"=2'", Update((Pair("a", b"1"), Pair("b", None), Pair("c d", b"2")))),
-        ("update a=1 a=0 b=2", Update((Pair("a", b"1"),), (Pair("a", b"0"),), (Pair("b", b"2"),))),
         ("list", List()),
         ("list user/", List("user/")),
         ("list user/ user/7 10", List("user/", "user/7", 10)),
@@ -115,8 +108,6 @@ def test_wrong_operations(line: str, complaint: str) -> None:
         (CompareAndSet("a", None, b""), Different(True), "not done: a exists", False),
         (CompareAndSet("a", b"1", b""), Different(True), "not done: a holds another value", False),
         (CompareAndSet("a", b"1", b""), Different(False), "not done: a does not exist", False),
-        (Update(PAIRS, PAIRS), Different(True, 1), "not done: b exists", False),
-        (Update(PAIRS, PAIRS, PAIRS), Otherwise(), "the conditions were not true: the others were set", True),
         (Get(""), Denied("key"), "refused: an empty key", False),
         (List(), Page((("a", b"1"), ("b", b"2")), False), "a\t1\nb\t2", True),
         (List(), Page((), False), "no such keys", True),

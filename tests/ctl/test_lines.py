@@ -9,7 +9,6 @@ import msgspec
 import pytest
 from click.testing import CliRunner, Result
 
-from paxos_twisted.apps.kv.state_machine import place_of
 from paxos_twisted.apps.registry import APPLICATIONS, WITH_PROGRAM
 from paxos_twisted.config.config import load
 from paxos_twisted.core.replicated import ReplicatedState, digest_of, pieces_of
@@ -84,7 +83,7 @@ ID = "A" * 22 + "=="
 GOOD: dict[str, dict[str, tuple[Any, Any]]] = {
     "bank": {"accounts": (1, 5)},
     "chat": {"rooms": ("r", [0, 1, 50, 9]), "messages": (["r", 0], [ID, 9, "a", "b"]), "ids": (["r", ID], 0)},
-    "kv": {"entries": ("k", ""), "held": ("k", [7, 1]), "owners": (7, [1000, 2, ["k"]]), "fences": (place_of("k"), 1)},
+    "kv": {"entries": ("k", "")},
     "auction": {
         "auctions": ("a", [1, 9, 0, 0, 9, 0, "", 0, 0, 1]),
         "events": (["a", 0], ["started", 9, 1, 0, "", 0]),
@@ -105,10 +104,7 @@ GOOD: dict[str, dict[str, tuple[Any, Any]]] = {
         ("chat", "ids", None, 'table messages, key ["r",0]: the table ids'),
         ("chat", "horizon", (0, 2**64 - 1), "table horizon, key 0"),
         ("kv", "entries", ("", ""), 'table entries, key ""'),
-        ("kv", "entries", None, 'table held, key "k": there is no such entry'),
-        ("kv", "owners", None, 'table held, key "k": its owner'),
-        ("kv", "owners", (7, [1000, -1, ["k"]]), "table owners, key 7"),
-        ("kv", "fences", None, 'table held, key "k": its number'),
+        ("kv", "owners", (7, [1000, 2, ["k"]]), "a kv has no table 'owners'"),
         ("auction", "events", None, 'table events, key ["a",0]: it is missing'),
         ("auction", "auctions", None, 'table events, key ["a",0]: no auction'),
         ("auction", "auctions", ("a", [1, 9, 0, 0, 9, -5, "", 0, 0, 1]), 'table auctions, key "a"'),

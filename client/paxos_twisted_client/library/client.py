@@ -1,13 +1,13 @@
 """What all clients of the library share: one pool, one session, and requests that end in three ways."""
 
 import copy
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import suppress
 from secrets import randbelow
 from typing import Any, Final, Generic, Self
 
 import msgspec
-from twisted.internet.defer import Deferred, DeferredSemaphore, TimeoutError
+from twisted.internet.defer import DeferredSemaphore, TimeoutError
 
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.core.command import CLIENT_ID_MAX
@@ -24,9 +24,6 @@ IsSame = Callable[[Any], bool]
 Refusal = Callable[[Any, Any], Refused | None]
 """Tells from an operation and its result whether the application has refused."""
 
-SILENCE_S: Final = 10.0
-"""See `Asking.silence_s`."""
-
 SURE: Final = frozenset({"invalid", "quota", "failed"})
 """Refusals that say of every copy of a request that it was not done."""
 
@@ -36,12 +33,8 @@ _encode = msgspec.msgpack.encode
 class Asking:
     """Asks one cluster."""
 
-    def __init__(self, pool: Pool, reactor: Any, names: Names, silence_s: float = SILENCE_S) -> None:
+    def __init__(self, pool: Pool, reactor: Any, names: Names) -> None:
         self.pool = pool
-        self.silence_s = silence_s
-        """When the cluster has heard nothing of this client for so long, what was to end with it ends."""
-        self.on_close: Callable[[], Awaitable[None]] | None = None
-        """What is to be done before the connections end."""
         self.reactor = reactor
         self.names = names
         application = APPLICATIONS[pool.codec.application].state_machine()
@@ -68,16 +61,12 @@ class Asking:
             Refused, Unknown: there is none.
         """
         async with self._room:
-            return await self.ask_at_once(op)
-
-    async def ask_at_once(self, op: Any) -> Any:
-        """The same for what must not stand in line behind a million others."""
-        session = self._session
-        request = await self._call(session, op)
-        if request.outcome == REFUSED and session.is_expired:  # certainly not applied: a new session may ask
-            if session is self._session:
-                self._session = self.pool.renew(session)
-            request = await self._call(self._session, op)
+            session = self._session
+            request = await self._call(session, op)
+            if request.outcome == REFUSED and session.is_expired:  # Not applied, so a new session can safely retry.
+                if session is self._session:
+                    self._session = self.pool.renew(session)
+                request = await self._call(self._session, op)
         return self._outcome(request, self.pool.codec.is_read(op))
 
     async def ask_once(self, name: str, op: Any, refusal: Refusal, is_same: IsSame | None) -> tuple[Any, Any]:
@@ -139,20 +128,8 @@ class Asking:
         self.names.keep(named)
         return named
 
-    async def pause(self, seconds: float) -> None:
-        """Let time pass."""
-        done: Deferred[None] = Deferred()
-        timer = self.reactor.callLater(seconds, done.callback, None)
-        try:
-            await done
-        finally:
-            if timer.active():
-                timer.cancel()
-
     async def close(self) -> None:
         """End all connections. What has not ended ends as refused or unknown."""
-        if self.on_close is not None:
-            await self.on_close()
         await self.pool.close()
         self.names.close()
 
@@ -181,10 +158,6 @@ class Client(Generic[Way]):
         self.way: Way = way
         self._asking = asking
         self._name: str | None = None
-        self._begin()
-
-    def _begin(self) -> None:
-        """What the client of an application needs besides."""
 
     def once(self, name: str) -> Self:
         """This client for one call that has a name. It takes effect once, however often the program makes it, and,

@@ -8,7 +8,6 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypedDict, TypeVar, Unpack, cast, overload
 
 from paxos_twisted.address import parse_address
-from paxos_twisted.apps.kv.limits import KV_SILENCE_MS_MAX
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.config.nearby import CONFIG_NOT_FOUND, find_config
 from paxos_twisted.identity import Identity, my_identity
@@ -16,7 +15,7 @@ from paxos_twisted_client.cluster_file import Target, read_cluster_file
 from paxos_twisted_client.library.auctions import Auctions
 from paxos_twisted_client.library.bank import Bank
 from paxos_twisted_client.library.chat import Chat
-from paxos_twisted_client.library.client import SILENCE_S, Asking, Client
+from paxos_twisted_client.library.client import Asking, Client
 from paxos_twisted_client.library.names import Names, NamesOf
 from paxos_twisted_client.library.store import Store
 from paxos_twisted_client.library.ways import Blocking, InAsyncio, InTwisted
@@ -40,13 +39,11 @@ class Connection(Generic[Waiting, Awaited, Deferring]):
         identity: Identity | None,
         patience: Patience,
         names: Path | None,
-        silence_s: float,
     ) -> None:
         self._target = target
         self._identity = identity
         self._patience = patience
         self._names = names
-        self._silence_s = silence_s
         self._open: Asking | None = None
         self._way: Any = None
 
@@ -88,7 +85,7 @@ class Connection(Generic[Waiting, Awaited, Deferring]):
             rng=Random(secrets.randbits(128)),
             identity=self._identity,
         )
-        self._open = Asking(pool, way.reactor, names, self._silence_s)
+        self._open = Asking(pool, way.reactor, names)
         return CLIENTS.get(target.application, Client)(way, self._open)
 
     async def _closed(self) -> None:
@@ -127,8 +124,6 @@ class Options(TypedDict, total=False):
     """For one call, with all that the client does meanwhile to reach a node that answers; else 10."""
     names: str | Path
     """The file that keeps the calls that have a name (`Client.once`) over restarts of the program."""
-    silence_s: float
-    """Locks and temporary keys end when the cluster has heard nothing of this client for so long; else 10."""
 
 
 @overload
@@ -190,7 +185,4 @@ def connect(
     identity = None if target.certs is None else my_identity(target.certs, given)
     patience = Patience(request_s=options.get("timeout_s", Patience().request_s))
     names = options.get("names")
-    silence_s = options.get("silence_s", SILENCE_S)
-    if not 1 <= silence_s <= KV_SILENCE_MS_MAX / 1000:
-        raise ValueError(f"silence_s is {silence_s:g}; from 1 second to a day is possible")
-    return Connection(target, identity, patience, None if names is None else Path(names), silence_s)
+    return Connection(target, identity, patience, None if names is None else Path(names))

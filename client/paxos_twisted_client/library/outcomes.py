@@ -1,10 +1,5 @@
 """The two ways in which a call can end that did not do what it was asked. One that returns has done it."""
 
-from typing import Final
-
-TIMEOUT: Final = "timeout"
-"""The reason of a refusal that means: no node answered."""
-
 
 class Refused(Exception):
     """It was not done, and will not be. It may be asked for again, also in another way."""
@@ -12,7 +7,7 @@ class Refused(Exception):
     def __init__(self, reason: str, text: str) -> None:
         super().__init__(f"not done: {text}")
         self.reason = reason
-        """One word for programs: funds, low, different, exists, held, timeout …"""
+        """One word for programs: funds, low, different, exists, timeout …"""
 
 
 class Unknown(Exception):

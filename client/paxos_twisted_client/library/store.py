@@ -1,12 +1,9 @@
-"""The key-value store for programs, and what such stores are used for: counters, locks, waiting for a change."""
+"""Client for the key-value store."""
 
-import os
-from collections.abc import AsyncIterator, Mapping
-from secrets import token_hex
-from socket import gethostname
-from typing import Any, Final, cast
+from collections.abc import AsyncIterator
+from typing import Final, cast
 
-from paxos_twisted.apps.kv.refusals import condition, kv_refusal, named_keys
+from paxos_twisted.apps.kv.refusals import kv_refusal
 from paxos_twisted.apps.kv.state_machine import (
     CompareAndSet,
     Delete,
@@ -17,33 +14,17 @@ from paxos_twisted.apps.kv.state_machine import (
     KvOp,
     KvResult,
     List,
-    Look,
-    Otherwise,
     Page,
-    Pair,
     Put,
-    Update,
     Value,
-    Values,
 )
-from paxos_twisted_client.library.bells import Bells
-from paxos_twisted_client.library.client import Client, IsSame
-from paxos_twisted_client.library.lock import Lock
-from paxos_twisted_client.library.outcomes import TIMEOUT, Refused
-from paxos_twisted_client.library.owner import Owner
+from paxos_twisted_client.library.client import Client
+from paxos_twisted_client.library.outcomes import Refused
 from paxos_twisted_client.library.ways import Way, call, stream
-
-Contents = Mapping[str, bytes | str | None]
-"""Keys, and what they hold or are to hold; None: nothing, they do not exist."""
 
 
 class Store(Client[Way]):
     """Keys are text, values are bytes; text is stored as UTF-8."""
-
-    def _begin(self) -> None:
-        self._bells = Bells(self._asking.pool)
-        self._owner = Owner(self._asking, self._bells)
-        self._asking.on_close = self._owner.close
 
     @call
     async def get(self, key: str) -> bytes | None:
@@ -51,12 +32,9 @@ class Store(Client[Way]):
         return await self._get(key)
 
     @call
-    async def put(self, key: str, value: bytes | str, *, temporary: bool = False) -> None:
-        """Set the key. A temporary one ends with this client: when that is closed, or some time after it has died."""
-        if temporary:
-            await self._owner.hold(key, _bytes(value))
-        else:
-            await self._ask(Put(key, _bytes(value)))
+    async def put(self, key: str, value: bytes | str) -> None:
+        """Set `key` to `value`, replacing any existing value."""
+        await self._ask(Put(key, _bytes(value)))
 
     @call
     async def create(self, key: str, value: bytes | str) -> None:
@@ -111,64 +89,17 @@ class Store(Client[Way]):
             else:
                 return int(cast(CompareAndSet, done).value)
 
-    @call
-    async def get_many(self, *keys: str) -> dict[str, bytes | None]:
-        """What several keys hold at one moment; None: it does not exist."""
-        look = Look(tuple(dict.fromkeys(keys)))
-        return dict(zip(look.keys, cast(Values, await self._ask(look)).values, strict=True))
-
-    @call
-    async def update(self, values: Contents, when: Contents | None = None, otherwise: Contents | None = None) -> bool:
-        """Set several keys at one moment; None deletes one. With `when`: only if all of these hold what it says, else
-        refuse: different. With `otherwise`: set these instead then, and return False."""
-        op = Update(_pairs(values), _pairs(when or {}), _pairs(otherwise or {}))
-        return not isinstance(await self._ask(op), Otherwise)
-
-    @stream
-    async def changes(self, key: str) -> AsyncIterator[bytes | None]:
-        """What the key holds now, and again whenever it holds something else, without end. Of values that follow each
-        other quickly some may be left out, never the last one."""
-        held: Any = ...
-        while True:
-            try:
-                now = await self._get(key)
-            except Refused as refused:
-                if refused.reason != TIMEOUT:
-                    raise
-                continue  # no node answers: it can only become better
-            if now != held:
-                yield now
-                held = now
-            await self._bells.wait(key, held)
-
-    def lock(self, key: str, wait_s: float | None = None, name: str = "") -> Lock[Way]:
-        """A lock, to be used by `with` or `async with`. It is free again behind that, or some time after this client
-        has died.
-
-        Args:
-            wait_s: wait so long at most, and then refuse: held. None: until it is free.
-            name: who we are, for people who look what the key holds; else machine and process.
-        """
-        value = f"{name or f'{gethostname()}:{os.getpid()}'} {token_hex(4)}"
-        return Lock(self.way, self._owner, key, value, wait_s)
-
     async def _get(self, key: str) -> bytes | None:
         return cast(Value, await self._ask(Get(key))).value
-
-    async def _ask_any(self, op: KvOp, is_same: IsSame | None = None) -> tuple[KvOp, KvResult]:
-        done = await super()._ask_any(op, is_same)
-        if not self._asking.pool.codec.is_read(op):
-            for key in named_keys(op):
-                self._owner.kept.pop(key, None)  # no temporary one any more
-        return done
 
     def _refusal(self, op: KvOp, result: KvResult) -> Refused | None:
         if isinstance(result, Denied):
             return Refused(result.error, kv_refusal(op, result))
         if isinstance(result, Different):
-            key, expected = condition(op, result)
-            if expected is None:
-                return Refused("exists" if isinstance(op, CompareAndSet) else "different", f"{key} exists")
+            assert isinstance(op, CompareAndSet)
+            key = op.key
+            if op.expected is None:
+                return Refused("exists", f"{key} exists")
             return Refused("different", f"{key} {'holds something else' if result.was_there else 'does not exist'}")
         return None
 
@@ -179,7 +110,3 @@ _MOVED: Final = frozenset({"exists", "different"})
 
 def _bytes(value: bytes | str) -> bytes:
     return value.encode() if isinstance(value, str) else value
-
-
-def _pairs(contents: Contents) -> tuple[Pair, ...]:
-    return tuple(Pair(key, None if value is None else _bytes(value)) for key, value in contents.items())

@@ -8,7 +8,7 @@ import click
 
 from paxos_twisted.apps.kv.json import show
 from paxos_twisted.apps.kv.limits import KV_KEY_BYTES_MAX, KV_PAGE_KEYS_MAX, KV_VALUE_BYTES_MAX
-from paxos_twisted.apps.kv.refusals import condition, kv_refusal
+from paxos_twisted.apps.kv.refusals import kv_refusal
 from paxos_twisted.apps.kv.state_machine import (
     CompareAndSet,
     Delete,
@@ -19,14 +19,9 @@ from paxos_twisted.apps.kv.state_machine import (
     KvOp,
     KvResult,
     List,
-    Locked,
-    Otherwise,
     Page,
-    Pair,
     Put,
-    Update,
     Value,
-    Values,
 )
 from paxos_twisted.apps.kv.workload import BENCH_KEYS_MAX, DISTRIBUTIONS, KINDS, UNIFORM, ZIPF, KvWorkload
 from paxos_twisted.apps.words import ClientSide, Field, FormError, Function, Verb
@@ -55,27 +50,11 @@ def _create(key: str, value: bytes) -> CompareAndSet:
     return CompareAndSet(key, None, value)
 
 
-def _pairs(text: str) -> tuple[Pair, ...]:
-    try:
-        words = shlex.split(text)
-    except ValueError:
-        raise ValueError(f"in {text!r} a quote is not closed") from None
-    found = (word.partition("=") for word in words)
-    return tuple(Pair(_text(key), _bytes(value) if is_set else None) for key, is_set, value in found)
-
-
-def _update(values: tuple[Pair, ...], when: tuple[Pair, ...] = (), otherwise: tuple[Pair, ...] = ()) -> Update:
-    return Update(values, when, otherwise)
-
-
 KEY: Final = Field("key", "key", _text)
 VALUE: Final = Field("value", "value", _bytes, is_piped=True)
 EXPECTED: Final = Field("expected", "expected value", _bytes)
 PREFIX: Final = Field("prefix", "prefix", _text)
 AFTER: Final = Field("after", "key after which to begin", _text)
-VALUES: Final = Field("values", "keys and values (a=1 b=2; c without a value is deleted)", _pairs)
-WHEN: Final = Field("when", "conditions", _pairs)
-OTHERWISE: Final = Field("otherwise", "what else to set", _pairs)
 LIMIT: Final = Field("limit", "limit", _limit)
 
 
@@ -114,7 +93,6 @@ class KvSide(ClientSide):
         ("", "type operations at a prompt"),
         ("put greeting hello", "one operation; a value may also come from a pipe"),
         ("get greeting", "print the value, to a pipe byte by byte"),
-        ("lock backup ./backup.sh", "run it while nobody else does"),
         ("--bench --reads 90", "many random ones, 90 % gets, with statistics"),
     )
     example = "put greeting hello"
@@ -135,15 +113,6 @@ class KvSide(ClientSide):
             "the same if it holds the expected value",
         ),
         Verb("delete", (KEY,), Delete, "Delete KEY.", "delete a key"),
-        Verb(
-            "update",
-            (VALUES,),
-            _update,
-            "Set several keys at one moment: VALUES is 'a=1 b=2'. With WHEN, like 'a=0 b': only if a is 0 and b does "
-            "not exist. If not, set OTHERWISE.",
-            "set several keys at once",
-            optional=(WHEN, OTHERWISE),
-        ),
         Verb(
             "list",
             (),
@@ -178,15 +147,9 @@ class KvSide(ClientSide):
             case Deleted(was_there):
                 return "deleted" if was_there else "did not exist"
             case Different(was_there):
-                key, expected = condition(op, result)
-                why = "exists" if expected is None else "holds another value" if was_there else "does not exist"
-                return f"not done: {visible(key)} {why}"
-            case Otherwise():
-                return "the conditions were not true: the others were set"
-            case Values(values):
-                return "\n".join("" if value is None else show(value) for value in values)
-            case Locked(number):
-                return f"locked, with number {number}"
+                assert isinstance(op, CompareAndSet)
+                why = "exists" if op.expected is None else "holds another value" if was_there else "does not exist"
+                return f"not done: {visible(op.key)} {why}"
             case Page(pairs):
                 return "\n".join(f"{visible(key)}\t{show(value)}" for key, value in pairs) or "no such keys"
             case Denied():

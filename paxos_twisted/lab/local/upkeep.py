@@ -152,7 +152,7 @@ def restore(config: Config, file: Path, ahead: int = 0) -> str:
         shutil.rmtree(folder / "data")
         paxosctl(second.config_path, "restore", file, "all", ahead=ahead)
         second.ahead = dict.fromkeys(second.members, ahead)
-        # One node alone decides nothing. With a majority the state would go on at once: locks end, auctions close.
+        # Start only one node, so that the state cannot change. With a quorum, auctions would close.
         second.start(second.members[0])
         wait_answering(second, second.members[0])
         digest = back_up(second.config_path, folder / "second.backup", "--stale", ahead=ahead)
