@@ -32,6 +32,12 @@ class SnapshotError(Exception):
     """A snapshot's pieces do not decode or do not have the digest that they should have. Nothing was installed."""
 
 
+class UnsupportedCommandError(Exception):
+    """A log contains a command that this version of the application cannot decode."""
+
+
+_OTHER_VERSION_HINT: Final = "use the version that wrote the data to export it (see CHANGELOG.md)"
+
 NOT_EVERYWHERE: Final = (MemoryError, RecursionError, OSError)
 """What an application may meet at one replica and not at another: how much memory and stack there is, files. The node
 must end rather than differ from the others."""
@@ -187,6 +193,20 @@ class ReplicatedState:
         self.applied = slot - 1
         self.commands_applied += claimed
         return results
+
+    def decode_run(self, slot: Slot, count: int, body: bytes) -> list[Command[Any] | Series[Any] | None]:
+        """Decode the `count` decided commands that start at `slot`.
+
+        Raises:
+            UnsupportedCommandError: A command is not an operation of this application.
+        """
+        try:
+            return self.decoder.decode(array_of(body, count))
+        except msgspec.DecodeError as error:
+            raise UnsupportedCommandError(
+                f"the commands decided from slot {slot} on cannot be read: this version of {self.application.name} "
+                f"does not support one of them ({error}); {_OTHER_VERSION_HINT}"
+            ) from error
 
     def read(self, op: Any, client: int, date_ms: Callable[[], int]) -> Any:
         """What `op`, which only reads, gives after slot `applied`; a Refusal, if the application fails at it."""
@@ -476,6 +496,8 @@ class Assembly:
                 if index == ENGINE_PART:
                     self._engine_parts.append(body)
                 elif self._error is None:
+                    if index not in self.tables:
+                        raise ValueError(f"this version does not support table {index}; {_OTHER_VERSION_HINT}")
                     self.tables[index].load((count, body))
         except (*_MALFORMED, KeyError) as error:
             self._error = error  # damaged, or made by somebody who is wrong: the digest will tell
@@ -605,7 +627,7 @@ def replay(state: ReplicatedState, slot: Slot, count: int, body: bytes, last: Sl
     if state.seal is None and slot + count > first:
         assert slot <= first, f"slot {first} is missing"
         stop = None if last is None else last + 1 - slot
-        state.apply(first, state.decoder.decode(array_of(body, count))[first - slot : stop])
+        state.apply(first, state.decode_run(slot, count, body)[first - slot : stop])
         state.failures.clear()
 
 

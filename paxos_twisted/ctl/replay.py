@@ -20,7 +20,14 @@ from msgspec.structs import replace
 from paxos_twisted.apps.registry import APPLICATIONS, App
 from paxos_twisted.core.engine import DecidedRun
 from paxos_twisted.core.registry import ENGINES
-from paxos_twisted.core.replicated import ReplicatedState, SnapshotError, digest_of, pieces_of, replay
+from paxos_twisted.core.replicated import (
+    ReplicatedState,
+    SnapshotError,
+    UnsupportedCommandError,
+    digest_of,
+    pieces_of,
+    replay,
+)
 from paxos_twisted.ctl.command_line import fail
 from paxos_twisted.formats import problem_of
 from paxos_twisted.storage.archive import BACKUP, Read, flaws_in, logs_in, passages
@@ -197,7 +204,10 @@ class Replay:
 
     def _apply(self, run: DecidedRun, last: Slot | None) -> None:
         state = self.state
-        replay(state, run.slot, run.count, run.body, last)
+        try:
+            replay(state, run.slot, run.count, run.body, last)
+        except UnsupportedCommandError as error:
+            fail(str(error))
         if state.seal is not None:  # as each node goes on when the members have changed
             if problem := problem_of(state.seal.format):
                 fail(f"from slot {state.applied} on the archive {problem}")

@@ -13,11 +13,11 @@ import click
 
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.config.config import Config
-from paxos_twisted.core.command import Seat, array_of
+from paxos_twisted.core.command import Seat
 from paxos_twisted.core.engine import LogDamaged
 from paxos_twisted.core.records import size_of_values
 from paxos_twisted.core.registry import ENGINES
-from paxos_twisted.core.replicated import ReplicatedState
+from paxos_twisted.core.replicated import ReplicatedState, SnapshotError, UnsupportedCommandError
 from paxos_twisted.core.standing import Standing
 from paxos_twisted.ctl.command_line import Settings, chosen, fail, print_json, with_settings
 from paxos_twisted.observe.node_api import MemberStatus, NodeStatus, all_statuses
@@ -144,7 +144,10 @@ def read_rest(config: Config, one: NodeId, path: Path) -> Rest:
         lock.release()
     if recovered.snapshot_lost is not None:
         fail(f"node {one} cannot be rescued: " + "; ".join(recovered.findings))
-    state, unusable = _settled(config, one, recovered, seal.about.format)
+    try:
+        state, unusable = _settled(config, one, recovered, seal.about.format)
+    except (SnapshotError, UnsupportedCommandError) as error:
+        fail(f"node {one} cannot be rescued: {error}")
     if state.applied == NO_SLOT:
         fail(f"node {one} has no data: there is nothing to rescue")
     return Rest(state, recovered.standing, recovered.last.date_ms, unusable, recovered.findings)
@@ -170,7 +173,7 @@ def _settled(config: Config, one: NodeId, recovered: Recovered, format_no: int) 
     while runs := engine.take_output().decided:
         for run in runs:
             if state.seal is None:
-                state.apply(run.slot, state.decoder.decode(array_of(run.body, run.count)))
+                state.apply(run.slot, state.decode_run(run.slot, run.count, run.body))
     if not kind.is_ordered:
         return state, int(engine.status()["log"]["buffered_slots"])
     ends = [record.header.slot + record.header.count - 1 for record in recovered.records if size_of_values(record)]

@@ -12,12 +12,12 @@ from typing import Any, cast, get_args
 
 import msgspec
 
-from paxos_twisted.core.command import Command, Run, Seal, Seat, Series, UserChange, array_of
+from paxos_twisted.core.command import Command, Run, Seal, Seat, Series, UserChange
 from paxos_twisted.core.engine import Batch, DecidedRun, DiskState, Engine, LinkState, Output, OwnPart
 from paxos_twisted.core.events import ApplicationFailed, failure_text
 from paxos_twisted.core.reading import ReadingMessage
 from paxos_twisted.core.records import SnapshotTaken
-from paxos_twisted.core.replicated import Picture, ReplicatedState
+from paxos_twisted.core.replicated import Picture, ReplicatedState, UnsupportedCommandError
 from paxos_twisted.core.standing import Introduction, Standing
 from paxos_twisted.core.transfer import Progress, SlowDown, SnapshotMessage, TransferMessage
 from paxos_twisted.core.users import Outcome
@@ -479,9 +479,9 @@ class Driver:
 
     def _decode(self, run: DecidedRun) -> Commands:
         try:
-            return self.state.decoder.decode(array_of(run.body, run.count))
-        except msgspec.DecodeError as error:
-            self.shell.stop(f"the commands decided from slot {run.slot} on cannot be read: {error}")
+            return self.state.decode_run(run.slot, run.count, run.body)
+        except UnsupportedCommandError as error:
+            self.shell.stop(str(error))
             raise
 
     def end_epoch(self, seal: Seal) -> None:

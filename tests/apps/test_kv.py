@@ -29,8 +29,15 @@ from paxos_twisted.apps.kv.state_machine import (
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.core.application import Footprint
 from paxos_twisted.core.command import Command
-from paxos_twisted.core.replicated import ReplicatedState, pieces_of
-from paxos_twisted.types import ClientId
+from paxos_twisted.core.replicated import (
+    ReplicatedState,
+    SnapshotError,
+    UnsupportedCommandError,
+    digest_of,
+    pieces_of,
+    replay,
+)
+from paxos_twisted.types import ClientId, Slot
 
 KEYS = st.text(st.sampled_from("ab/\u00e9"), max_size=4)
 VALUES = st.binary(max_size=3)
@@ -264,3 +271,24 @@ def test_values_for_people(value: bytes, shown: str) -> None:
 def test_who_may_only_write_cannot_guess_a_value() -> None:
     assert KeyValueStore().needs(CompareAndSet("pin", b"1234", b"1234")) == ("read pin", "write pin")
     assert KeyValueStore().needs(CompareAndSet("pin", None, b"1234")) == ("write pin",)
+
+
+@pytest.mark.parametrize(
+    "op",
+    [(5, ["a"]), (6, [("a", b"1")], [], []), (7, 7, 1000), (8, "a", b"1", 7, True), (9, 7, ["a"], 0)],
+    ids=["multi-get", "update", "keep-alive", "hold", "release"],
+)
+def test_log_with_removed_operation_is_rejected(op: tuple[object, ...]) -> None:
+    state = ReplicatedState(KeyValueStore(), 10**6)
+    put, removed = (msgspec.msgpack.encode(Command(ClientId(1), -1, 1, 1, each)) for each in (Put("a", b""), op))
+    replay(state, Slot(0), 1, put)
+    with pytest.raises(UnsupportedCommandError, match=r"slot 1 .* this version of kv does not support"):
+        replay(state, Slot(1), 1, removed)
+    assert state.applied == 0
+
+
+@pytest.mark.parametrize(("table", "row"), [(2, ("a", (7, 1))), (3, (7, (1000, 1, ["a"]))), (4, (579, 1))])
+def test_snapshot_with_removed_table_is_rejected(table: int, row: tuple[object, ...]) -> None:
+    pieces = [msgspec.msgpack.encode([(table, 1, msgspec.msgpack.encode(row))])]
+    with pytest.raises(SnapshotError, match=f"this version does not support table {table}"):
+        ReplicatedState(KeyValueStore(), 10**6).install(Slot(5), pieces, digest_of(Slot(5), pieces))
