@@ -33,7 +33,7 @@ from paxos_twisted.config.config import Config
 from paxos_twisted.core.command import Seal
 from paxos_twisted.core.engine import DiskState, LinkState, LogDamaged
 from paxos_twisted.core.events import Event
-from paxos_twisted.core.replicated import ReplicatedState
+from paxos_twisted.core.replicated import ReplicatedState, SnapshotError, UnsupportedCommandError
 from paxos_twisted.core.standing import Standing, backup_of
 from paxos_twisted.identity import Identity, node_file
 from paxos_twisted.net.clients import operations_of
@@ -274,7 +274,7 @@ class NodeService(MultiService):
                 except CannotListenError as cannot:
                     listen = self.config.node(self.node).listen
                     self.fail(f"cannot listen on {listen}: {cannot.socketError}", None)
-                except LogDamaged as damaged:
+                except (LogDamaged, SnapshotError, UnsupportedCommandError) as damaged:
                     self.fail(f"the storage cannot be used: {damaged}", None)
                 except Exception:
                     self.fail("the node cannot be made from its log", Failure())
