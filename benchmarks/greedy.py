@@ -40,7 +40,7 @@ from paxos_twisted.core.registry import ENGINES
 from paxos_twisted.core.users import ALL, session_id
 from paxos_twisted.identity import my_identity
 from paxos_twisted.limits import SERIES_MAX
-from paxos_twisted.net.churn import DEBT_MAX_S, PRICE_S
+from paxos_twisted.net.handshake_limiter import CAPACITY_S, HANDSHAKE_COST_S
 from paxos_twisted.types import NodeId
 from paxos_twisted.wire.client import Read, Reads
 from paxos_twisted.wire.frames import frame
@@ -135,9 +135,9 @@ def take_all(connect: Callable[[], Client], greed: Greed, is_on: Event, answers:
     def go(client: Client) -> None:
         while is_on.wait():
             if greed.op is None:
-                with suppress(OSError):  # it has waited for too long
+                with suppress(OSError):  # Refused by the rate limit.
                     connect().socket.close()
-                answers.value += 1
+                    answers.value += 1
             else:
                 client.ask([greed.op] * greed.outstanding)
                 for _ in range(greed.outstanding):
@@ -169,7 +169,7 @@ def beside(connect: Callable[[str], Client], greed: Greed, turns: int) -> list[s
     slower: dict[int, list[float]] = {1: [], 32: []}
     rates, longest = [], 0.0
     is_on.set()
-    while greed.op is None and answers.value < DEBT_MAX_S / PRICE_S:  # so many come at full speed, once
+    while greed.op is None and answers.value < CAPACITY_S / HANDSHAKE_COST_S:  # Use up the initial burst.
         time.sleep(TURN_S)
     for _ in range(turns):
         is_on.set()

@@ -13,7 +13,6 @@
 """
 
 import datetime as dt
-import hashlib
 import ipaddress
 import os
 import secrets
@@ -28,7 +27,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from paxos_twisted.identity import AUTHORITY, DATES, NODE, OPERATOR, SERIAL_BITS, TICKET_KEY, USER, USERS, IdentityError
+from paxos_twisted.identity import AUTHORITY, DATES, NODE, OPERATOR, SERIAL_BITS, USER, USERS, IdentityError
 
 DAYS: Final = 365
 AUTHORITY_DAYS: Final = 3650
@@ -137,9 +136,7 @@ def _sign(folder: Path, name: str, path: str, hosts: list[str], days: int) -> No
     signed = builder.sign(signer, hashes.SHA256())
     with (folder / DATES).open("a", encoding="ascii") as dates:
         dates.write(f"{name} {signed.serial_number >> SERIAL_BITS}\n")
-    ticket_key = hashlib.sha256(f"{TICKET_KEY}{signer.private_numbers().private_value}".encode()).hexdigest()
-    has_tickets = name == OPERATOR or path.startswith(NODE)
-    _write_key(folder / f"{name}.key", own, f"{TICKET_KEY}{ticket_key}\n" if has_tickets else "")
+    _write_key(folder / f"{name}.key", own)
     _write(folder / f"{name}.crt", signed.public_bytes(serialization.Encoding.PEM), 0o644)
 
 
@@ -189,9 +186,9 @@ def _uri_of(certificate: x509.Certificate) -> str:
     return names.get_values_for_type(x509.UniformResourceIdentifier)[0]
 
 
-def _write_key(file: Path, key: ec.EllipticCurvePrivateKey, behind: str = "") -> None:
+def _write_key(file: Path, key: ec.EllipticCurvePrivateKey) -> None:
     private = serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    _write(file, key.private_bytes(serialization.Encoding.PEM, *private) + behind.encode(), 0o600)
+    _write(file, key.private_bytes(serialization.Encoding.PEM, *private), 0o600)
 
 
 def _write(file: Path, data: bytes, mode: int) -> None:

@@ -10,11 +10,9 @@ An identity is three files in one folder, `certs` beside cluster.yml: NAME.crt, 
 Users may have a token instead: NAME.token, one line. `paxos_twisted.net.log_in` knows what it is worth.
 """
 
-import hmac
 import math
 import os
 import re
-import secrets
 import ssl
 import stat
 import time
@@ -62,14 +60,6 @@ TOKEN: Final = ".token"
 
 WARN_S: Final = 30 * DAY_S
 """So long before its end the owner of a certificate is told."""
-
-TICKET_KEY: Final = "Ticket key: "
-"""Begins a line in the key files of nodes and of the operator. They all have the same one."""
-
-TICKET: Final = re.compile(rb"([0-9a-f]{24})-[0-9a-f]{32}\.ticket")
-
-HELLO_BYTES_MAX: Final = 2048
-"""So far a ticket is looked for."""
 
 LOOK_S: Final = 10.0
 """New files are noticed after so long at the latest, by whoever makes or takes a connection."""
@@ -119,26 +109,8 @@ class Papers(NamedTuple):
     dials: ssl.SSLContext
     accepts: ssl.SSLContext
     """The other side may show a certificate, or be a GUEST."""
-    ticket_key: bytes = b""
     revoked: frozenset[str] = frozenset()
     """Nodes that we do not believe any more, by `Who.name`."""
-
-    def ticket(self, nonce: str = "") -> str | None:
-        """A new one, for the place of the server's name in the first message of TLS; None: this is a user.
-
-        It gives no right. It only lets a node know, before the cost of a handshake, that this connection must not wait
-        behind a flood (`paxos_twisted.net.churn`).
-        """
-        if not self.ticket_key:
-            return None
-        nonce = nonce or secrets.token_hex(12)
-        return f"{nonce}-{hmac.digest(self.ticket_key, nonce.encode(), 'sha256')[:16].hex()}.ticket"
-
-    def ticket_in(self, hello: bytes) -> str:
-        """The true ticket in the first bytes of a connection; empty: there is none."""
-        found = TICKET.search(hello, 0, HELLO_BYTES_MAX)
-        ticket = self.ticket(found[1].decode()) if found else None
-        return ticket if found and ticket and hmac.compare_digest(ticket.encode(), found[0]) else ""
 
     def recognise(self, certificate: Certificate) -> Who:
         """Who has shown this certificate, which an authority that we trust has signed.
@@ -405,7 +377,6 @@ def read(file: Path) -> Papers:
     try:
         for context in dials, accepts:
             context.load_cert_chain(file, key, password=b"")  # else it would ask at the terminal, and wait
-        ticket_key = key.read_bytes().partition(TICKET_KEY.encode())[2].strip()
     except ssl.SSLError as error:
         same = "KEY_VALUES_MISMATCH" in str(error)
         text = f"{key} is not the key of {file}" if same else f"{file} or {key} is damaged, or has a passphrase"
@@ -419,7 +390,7 @@ def read(file: Path) -> Papers:
     who = who_in(certificate)
     if who is None:
         raise IdentityError(f"{file} names neither a node nor a user of a cluster")
-    return Papers(file, who, end_of(certificate), dials, accepts, ticket_key, revoked)
+    return Papers(file, who, end_of(certificate), dials, accepts, revoked)
 
 
 def _context(kind: int, authority: Path) -> ssl.SSLContext:

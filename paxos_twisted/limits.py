@@ -190,7 +190,7 @@ OPERATOR_CONNECTIONS_MAX: Final = 64
 """The operator's clients, and nobody else, find so many places. More of them take those above."""
 
 DESCRIPTORS_RESERVED: Final = 288
-"""Open files that clients leave to peers (up to 32), HTTP (64), those who wait (128), disk, log and Python."""
+"""File descriptors reserved for peers (up to 32), HTTP (64), storage, logging and Python, with headroom."""
 
 HANDSHAKE_TIMEOUT_S: Final = 5.0
 """A connection that has not said who it is by then is closed."""
@@ -200,9 +200,6 @@ HANDSHAKE_BYTES_MAX: Final = 4096
 
 HANDSHAKES_MAX: Final = 512
 """Connections that have not said who they are. One more takes the place of the one that came first."""
-
-WAITING_CONNECTIONS_MAX: Final = 128
-"""Connections that wait because their address connects and leaves all the time. With one more, another one goes."""
 
 LINGER_S: Final = 1.0
 """A connection that was told why it is closed gets this long to read it."""

@@ -88,11 +88,6 @@ class FrameConnection(protocol.Protocol):
         return getattr(self.transport, "who", None)
 
     @property
-    def has_ticket(self) -> bool:
-        """See `Encrypted.has_ticket`."""
-        return getattr(self.transport, "has_ticket", False)
-
-    @property
     def held_bytes(self) -> int:
         """What is kept for this connection: an unfinished frame, and what the other side has not read."""
         return self.reader.held_bytes + self.out_bytes + unsent_bytes(self.transport)

@@ -3,7 +3,7 @@
 Whoever comes is let in. What goes instead:
 
     places of            at the limit goes
-    newcomers            the first one without a ticket (they have not said who they are, or were told to go)
+    newcomers            the oldest (these connections are unauthenticated or closing)
     clients              the one that was silent for longest
     operators            nobody: a further one takes the place of a client
     bytes of all these   of those who hold more than half an equal share, the one that was silent for longest
@@ -78,8 +78,6 @@ class Room:
         if len(places) >= places.most:
             ((greedy, _),) = places.by_user.most_common(1)
             silent = next(one for one in places if one.user == greedy)
-            if places is self.newcomers:
-                silent = next((one for one in places if not one.has_ticket), silent)
             self.leave(silent)
             text = f"{silent.address} was silent for longest when all {places.most} places of {places.name} were taken"
             self._close(silent, "full", text)

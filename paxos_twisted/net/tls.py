@@ -27,8 +27,11 @@ from twisted.python.failure import Failure
 from zope.interface import directlyProvides, providedBy  # type: ignore[import-untyped]
 
 from paxos_twisted.identity import GUEST, NODE, Certificate, Identity, Papers, Stranger, Who, why_not
-from paxos_twisted.net.churn import HELLO, Churn, Waiting
+from paxos_twisted.net.handshake_limiter import HandshakeRateLimiter
 from paxos_twisted.net.reactor import Clock
+
+HELLO: Final = b"\x16"
+"""First byte of every TLS connection. Frames start with 0 and HTTP requests with a letter."""
 
 RECORD_BYTES: Final = 16_384
 """The most that one record carries."""
@@ -70,8 +73,8 @@ class Handshakes:
     Those who send many small records stand in a slower line."""
 
     def __init__(self, clock: Clock) -> None:
-        self.churn = Churn(clock)
-        self._clock = clock
+        self.limiter = HandshakeRateLimiter(clock)
+        self.clock = clock
         self._waiting: deque[Encrypted] = deque()
         self._left = HANDSHAKES_AT_ONCE
         self._slow: dict[Encrypted, None] = {}  # a set that keeps its order; a timer runs while it is not empty
@@ -87,7 +90,7 @@ class Handshakes:
     def slow_down(self, connection: "Encrypted") -> None:
         """The same with its small records."""
         if not self._slow:
-            self._clock.callLater(SMALL_RECORDS_S, self._next_slow)
+            self.clock.callLater(SMALL_RECORDS_S, self._next_slow)
         self._slow[connection] = None
         connection.transport.pauseProducing()
 
@@ -95,12 +98,12 @@ class Handshakes:
         connection = next(iter(self._slow))
         del self._slow[connection]
         if self._slow:
-            self._clock.callLater(SMALL_RECORDS_S, self._next_slow)
+            self.clock.callLater(SMALL_RECORDS_S, self._next_slow)
         connection.take_more()
 
     def _next(self) -> None:
         if self._left == HANDSHAKES_AT_ONCE:
-            self._clock.callLater(0, self._begin_turn)
+            self.clock.callLater(0, self._begin_turn)
         self._left -= 1
         self._waiting.popleft().go_on()
 
@@ -135,8 +138,6 @@ class Encrypted(Protocol):
         self.inner = inner
         self.who: Who | None = None
         """The other side, once it has proved that, or GUEST; None for ever, if it speaks clear text."""
-        self.has_ticket = False
-        """It is a node or the operator, as far as the first bytes can tell: it does not give way to other newcomers."""
         self.is_let_in = False
         """The protocol knows who it is, and has given it a place."""
         self.on_lost: Callable[[Who | None, bool], object] = lambda who, is_cheap: None
@@ -148,8 +149,7 @@ class Encrypted(Protocol):
         self._empty_bytes = self._data_bytes = self._small_records = 0
         self._is_behind = False  # whole records wait in `_came`
         self._is_paused = False  # by the protocol
-        is_dialled = handshakes is not None
-        self._tls = tls.wrap_bio(self._incoming, self._outgoing, is_dialled, None if is_dialled else papers.ticket())
+        self._tls = tls.wrap_bio(self._incoming, self._outgoing, server_side=handshakes is not None)
         self._held: list[bytes] | None = []  # written before the proof; None: it has been given
         self._is_begun = False  # something has come from who has dialled us
         self._is_closing = False
@@ -243,7 +243,6 @@ class Encrypted(Protocol):
             if not data.startswith(HELLO):
                 self.on_clear_text(data)
                 return
-            self.has_ticket = self._handshakes.churn.use(self._papers.ticket_in(data))
         self._came += data
         if self._held is not None and self._handshakes is not None:
             self._handshakes.add(self)
@@ -352,7 +351,6 @@ class EncryptedPort(Factory[Protocol]):
         self.identity = identity
         self.handshakes = handshakes
         self.refusal = refusal
-        self._is_closed = False
 
     def doStart(self) -> None:
         """Somebody listens."""
@@ -360,21 +358,16 @@ class EncryptedPort(Factory[Protocol]):
 
     def doStop(self) -> None:
         """Nobody does any more."""
-        self._is_closed = True
         self.factory.doStop()
 
     def buildProtocol(self, addr: IAddress | None) -> Protocol | None:
-        """Accept a connection: now, or when it is its turn."""
-        churn, host = self.handshakes.churn, getattr(addr, "host", "")
-        let_in = partial(self._let_in, addr, host)
-        return Waiting(churn, host, self.identity, let_in) if churn.must_wait(host) else let_in()
-
-    def _let_in(self, addr: IAddress | None, host: str) -> Protocol | None:
-        inner = None if self._is_closed else self.factory.buildProtocol(addr)
+        """Accept a connection, or return None to close it if its address exceeds the rate limit."""
+        limiter, host = self.handshakes.limiter, getattr(addr, "host", "")
+        inner = self.factory.buildProtocol(addr) if limiter.try_accept(host) else None
         if inner is None:
             return None
-        encrypted, churn = self.accept(inner, self.identity.papers), self.handshakes.churn
-        encrypted.on_lost = partial(churn.on_lost, host, since_s=churn.clock.seconds())
+        encrypted = self.accept(inner, self.identity.papers)
+        encrypted.on_lost = partial(limiter.record_close, host, self.handshakes.clock.seconds())
         return encrypted
 
     def accept(self, inner: Any, papers: Papers) -> Encrypted:

@@ -345,7 +345,7 @@ class NodeService(MultiService):
     def _attend(self, parts: Parts) -> None:
         """Clients come to the port of these parts."""
         self.turn.before = parts.clients.take_in
-        self._handshakes.churn.is_free = parts.clients.log_in.is_operator
+        self._handshakes.limiter.is_exempt = parts.clients.log_in.is_operator
 
     def _begin(self, parts: Parts, recovered: Recovered) -> None:
         """The first parts of this process are there: listen, dial, and let time pass."""

@@ -192,11 +192,6 @@ class _Visit(ProtocolWrapper):
     """0: its request is not complete. 1: its answer is not read. 2: it waits for its answer."""
     _timer: DelayedCall | None = None
 
-    @property
-    def rank(self) -> int:
-        """The lowest one gives way."""
-        return 2 if getattr(self.transport, "has_ticket", False) else self.stage
-
     def connectionMade(self) -> None:
         self._end_within(HTTP_REQUEST_S, "timeout", "has not sent a whole request")
         super().connectionMade()
@@ -255,9 +250,11 @@ class _Visit(ProtocolWrapper):
 
 
 class _Door(WrappingFactory):
-    """Lets everybody in. When HTTP_CONNECTIONS_MAX are inside, one goes: of those that have not asked yet, or else of
-    those that do not read their answer, the first one from the address that has most. So a health check is answered,
-    whatever others do. Who has shown a ticket stays as if he had asked."""
+    """Factory that evicts a connection when HTTP_CONNECTIONS_MAX are open, so that health checks are answered.
+
+    Connections with a request in progress are evicted last. Otherwise the address with the most connections loses its
+    oldest: preferably one with an incomplete request, else one with an unread response.
+    """
 
     noisy = False
     protocol = _Visit
@@ -274,7 +271,7 @@ class _Door(WrappingFactory):
     def buildProtocol(self, addr: IAddress | None) -> ProtocolWrapper | None:  # type: ignore[override]
         if len(self.visits) >= HTTP_CONNECTIONS_MAX:
             hosts = Counter(self.visits.values())
-            first = min(self.visits, key=lambda visit: (visit.rank, -hosts[self.visits[visit]]))
+            first = min(self.visits, key=lambda visit: (visit.stage == 2, -hosts[self.visits[visit]], visit.stage))
             first.turn_away("full", f"gives way: {HTTP_CONNECTIONS_MAX} connections are open")
         visit = super().buildProtocol(addr)
         assert isinstance(visit, _Visit)

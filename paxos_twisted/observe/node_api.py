@@ -395,7 +395,7 @@ class NodeApi:
         if self._identity is None:
             return connection
         papers = self._identity.papers
-        encrypted = papers.dials.wrap_socket(connection, server_hostname=papers.ticket())
+        encrypted = papers.dials.wrap_socket(connection)
         try:
             papers.recognise_node(encrypted.getpeercert() or {}, self.node)
         except Stranger:

@@ -46,13 +46,6 @@ def test_a_silent_newcomer_gives_way_to_the_next_one(shell: Shell) -> None:
     assert shell.connections.rejected == {("client", "full"): 1}
 
 
-def test_a_newcomer_with_a_ticket_does_not(shell: Shell) -> None:
-    first: Any = shell.accept()
-    first.has_ticket = True
-    second, third = shell.accept(), shell.accept()
-    assert [one.is_aborted for one in (first, second, third)] == [False, True, False]
-
-
 @pytest.mark.parametrize("short", ["places", "bytes"])
 def test_a_user_who_takes_most_of_the_room_loses_his_own_connections(shell: Shell, short: str) -> None:
     for name in "ann", "ben":

@@ -311,7 +311,7 @@ def test_any_number_of_small_records_may_come_in_any_pieces(certs: Path) -> None
 
 
 def let_time_pass(connection: Talk) -> None:
-    clock = connection.ends[1]._handshakes.churn.clock
+    clock = connection.ends[1]._handshakes.clock
     while clock.getDelayedCalls():
         clock.advance(1)
 

@@ -388,12 +388,15 @@ def test_health_is_answered_whoever_holds_all_places(node: Node, said: bytes) ->
     assert node.clock.getDelayedCalls() == []
 
 
-@pytest.mark.parametrize(("host", "has_ticket"), [("127.0.0.1", True), ("192.0.2.7", False)])
-def test_a_crowd_does_not_push_out_who_still_shakes_hands(node: Node, host: str, has_ticket: bool) -> None:
+@pytest.mark.parametrize("sends_requests", [False, True])
+def test_flood_does_not_evict_a_handshake_from_another_address(node: Node, sends_requests: bool) -> None:
     site = node.site()
-    first: Any = node.connect(site, host)
-    first[1].has_ticket = has_ticket
-    crowd = [node.connect(site) for _ in range(2 * HTTP_CONNECTIONS_MAX)]
+    first = node.connect(site, "192.0.2.7")
+    crowd = []
+    for _ in range(2 * HTTP_CONNECTIONS_MAX):
+        crowd.append(node.connect(site))
+        if sends_requests:
+            crowd[-1][0].dataReceived(HEALTH)
     assert not first[1].aborted
     lose([first, *crowd])
 
