@@ -1,7 +1,7 @@
 """Requests on their way from the clients' connections to the driver: checked, priced, and taken as there is room.
 
 read, read, read …  →  take_in()  →  the driver: one run
-                           └─ what has to wait stands in a `Line`; that of the greedy user (`Shares`) in another one
+                           └─ requests over the budget wait in a per-user fair queue (`Line`)
 """
 
 from collections import deque
@@ -24,7 +24,6 @@ from paxos_twisted.limits import (
 from paxos_twisted.net.client_stream import RETRY_AFTER_MS, Arrival, ClientStream
 from paxos_twisted.net.framing import FrameConnection
 from paxos_twisted.net.line import Frame, Line
-from paxos_twisted.net.shares import DECISION_S, NOBODY, Shares
 from paxos_twisted.types import ClientId
 from paxos_twisted.wire.client import (
     AT_LEADER,
@@ -95,11 +94,9 @@ class Arrivals:
         self._limits = limits
         self._price = pricing(port.application)
         self._turn = port.connections.turn
-        self.shares = Shares(port.connections.clock, self._turn.soon)
         self._arrived: deque[tuple[ClientStream, bytes, float]] = deque()  # frames, and when they were read
         self._asked: dict[int, AskedReads] = {}  # of this turn, by the age that is allowed
         self._line = Line()  # what has to wait, because the driver has enough to do
-        self._greedy_line = Line()  # what waits for the next portion
         self._read_in = -1  # the turn in which a frame was read last, and when its first one was
         self._read_at = 0.0
         self._taking_in = -1  # the turn in which something was taken in last, and what else may be looked at in it
@@ -123,7 +120,7 @@ class Arrivals:
     @property
     def waiting(self) -> Mapping[ClientStream, Sequence[Frame]]:
         """What stands in line, by connection."""
-        return self._line.frames | self._greedy_line.frames
+        return self._line.frames
 
     def holds(self) -> Iterator[tuple[FrameConnection, int]]:
         """The bytes that are kept here for connections."""
@@ -135,7 +132,6 @@ class Arrivals:
     def forget(self, stream: ClientStream) -> None:
         """A connection has ended."""
         self._line.forget(stream)
-        self._greedy_line.forget(stream)
 
     def on_frames(self, stream: ClientStream, frames: Iterator[bytes], time: float | None = None) -> None:
         """Put aside what a client has sent, until everything that came in this turn has been read.
@@ -165,65 +161,41 @@ class Arrivals:
         In one turn only so much is looked at, whatever becomes of it: a frame may be too dear to be taken as it is, and
         a node that takes no commands must tell each client so.
         """
-        shares, requests, greedy_line = self.shares, self._port.requests, self._greedy_line
+        line, requests = self._line, self._port.requests
         if self._taking_in != self._turn.turns:
             self._taking_in, self._left = self._turn.turns, self._limits.price_open
-            before = shares.greedy
-            shares.compare(self._turn.now)
-            if shares.greedy not in (before, NOBODY):  # what he has sent so far may be minutes of work
-                self._line.move(shares.greedy, greedy_line)
-        elif shares.used:  # only behind the flush: before it, what is decided but not yet applied counts as done
-            shares.on_flushed(requests.open_price)
-        share = shares.room
-        while self._arrived or self._line.frames or (share > 0 and greedy_line.frames):
+        while self._arrived or line.frames:
             room = -PRICE_FOR_LITTLE if self._hold is not None and self.is_held else requests.room
-            must_wait = bool(self._line.frames) or room <= 0 or self._left <= 0
-            if must_wait or shares.greedy != NOBODY or greedy_line.frames:  # no request overtakes an older one there
-                self._stand_in_line(everybody=must_wait)
+            if line.frames or room <= 0 or self._left <= 0:
+                self._stand_in_line()
             if self._left <= 0:
                 self._turn.soon()
                 return
-            if share > 0 and greedy_line.frames and (price := self._take(greedy_line, room, share)) is not None:
-                share -= price
-            elif not (self._arrived or self._line.frames) or self._take(self._line, room, TAKEN_AT_ONCE) is None:
+            if room <= -PRICE_FOR_LITTLE:
                 return
+            are_little = room <= 0
+            if are_little and requests.is_outrun:
+                line.let_pass(PRICE_OF_LITTLE)
+            if are_little and line.next_price > PRICE_OF_LITTLE:
+                return
+            self._take_some(min(room + PRICE_FOR_LITTLE * are_little, TAKEN_AT_ONCE), are_little=are_little)
 
-    def _stand_in_line(self, *, everybody: bool = True) -> None:
-        """Somebody waits, so whoever comes now does, too. The greedy user does in any case."""
-        arrived = self._arrived
-        for _ in range(len(arrived)):
-            stream, payload, time = entry = arrived.popleft()
-            is_greedy = stream.user == self.shares.greedy and stream not in self._line.frames
-            line = self._greedy_line if is_greedy or stream in self._greedy_line.frames else self._line
-            if everybody or line is self._greedy_line:
-                guess = min(PIECE // 4 + len(payload) // 32, self._limits.price_at_once)
-                line.add(stream, Frame(payload, time, guess))
-            else:
-                arrived.append(entry)
+    def _stand_in_line(self) -> None:
+        """Move new frames to the fair queue, with an estimated cost."""
+        while self._arrived:
+            stream, payload, time = self._arrived.popleft()
+            guess = min(PIECE // 4 + len(payload) // 32, self._limits.price_at_once)
+            self._line.add(stream, Frame(payload, time, guess))
 
-    def _take(self, line: Line, room: int, most: int) -> int | None:
-        """Take for about the price `most`, if the driver has `room`. Returns the price; None: it has none."""
-        are_little = room <= 0
-        if room <= -PRICE_FOR_LITTLE:
-            return None
-        if are_little and self._port.requests.is_outrun:
-            line.let_pass(PRICE_OF_LITTLE)
-        if are_little and line.next_price > PRICE_OF_LITTLE:
-            return None
-        price = self._take_some(line, min(room + PRICE_FOR_LITTLE * are_little, most), are_little=are_little)
-        self.shares.on_taken(price, self._turn.now, is_greedy=line is self._greedy_line)
-        return price
-
-    def _take_some(self, line: Line, room: int, *, are_little: bool) -> int:
-        """Check the next requests, and hand them over together, no more than there is room for. Returns their price."""
+    def _take_some(self, room: int, *, are_little: bool) -> None:
+        """Validate requests up to a total cost of about `room`, and pass them to the driver as one batch."""
         arrived, callers, decode = self._arrived, self._port.callers, self._port.decode
         operation_name, read_types = self._port.application.op_name, self._port.application.read_types
-        waiting, price_of, mask, asked = line.frames, self._price, self._port.mask, self.shares.asked
+        line, waiting, price_of, mask = self._line, self._line.frames, self._price, self._port.mask
         arrivals: dict[str, Arrival] = {}
         bodies: list[bytes] = []
         commands: list[Command[Any]] = []
         total = looked = 0
-        done_at = self._turn.now + DECISION_S
         series: Series[Any] | None = None
         while total < room and looked < self._left:
             if waiting:
@@ -233,7 +205,7 @@ class Arrivals:
                 if taken is None:
                     continue
                 stream, (body, time, expected) = taken
-            elif arrived and line is self._line:
+            elif arrived:
                 stream, body, time = arrived.popleft()
                 expected = self._limits.price_at_once
             else:
@@ -256,9 +228,7 @@ class Arrivals:
                 stream.bundles = True
                 several = message.commands
             elif type(message) is Reads:
-                price = self._take_reads(line, stream, body, message, time, expected)
-                total += price
-                asked[stream.user] += price * (done_at - time)
+                total += self._take_reads(stream, body, message, time, expected)
                 continue
             elif type(message) is Series:
                 series = message
@@ -286,7 +256,6 @@ class Arrivals:
                         self._stand_in_line()
                     continue
                 total += price
-                asked[stream.user] += price * (done_at - time)
                 if self._port.is_draining or size > COMMAND_BYTES_MAX:
                     body, several = self._select(stream, body, several)
                 last = -1
@@ -321,15 +290,9 @@ class Arrivals:
                 self._port.listener.on_asked(commands)
             self._port.requests.on_requests(b"".join(bodies), commands, total)
         if series is not None:  # it may take as long as thousands of them: those that came first go first
-            price = 1 + len(series.ops) // SERIES_PER_PRICE + len(body) // BYTES_PER_PRICE
-            total += price
-            asked[stream.user] += price * (done_at - time)
             self._take_series(stream, body, series, time)
-        return total
 
-    def _take_reads(
-        self, line: Line, stream: ClientStream, body: bytes, message: Reads[Any], time: float, expected: int
-    ) -> int:
+    def _take_reads(self, stream: ClientStream, body: bytes, message: Reads[Any], time: float, expected: int) -> int:
         """Put reads with the others of this turn. Returns what they cost; 0: they are not taken, or not now."""
         reads, price = message.reads, len(body) // BYTES_PER_PRICE
         try:
@@ -346,7 +309,7 @@ class Arrivals:
                 if len(reads) > 1:
                     raws = [self._port.encode(read) for read in reads]
                     frames = self._cut(raws, reads, time, partial(reads_of, message.age_ms))
-                line.put_back(stream, frames)
+                self._line.put_back(stream, frames)
                 self._stand_in_line()
                 return 0
         except Exception as error:

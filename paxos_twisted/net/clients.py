@@ -15,7 +15,7 @@ from paxos_twisted.core.command import Command, Seat, Series, request_type
 from paxos_twisted.core.engine import LinkState
 from paxos_twisted.core.events import failure_text
 from paxos_twisted.core.sessions import Refusal
-from paxos_twisted.core.users import Users, user_of
+from paxos_twisted.core.users import Users
 from paxos_twisted.identity import Stranger
 from paxos_twisted.limits import (
     CLIENT_FRAME_BYTES_MAX,
@@ -31,7 +31,6 @@ from paxos_twisted.net.feeds import Feeds
 from paxos_twisted.net.framing import FrameConnection, notice_silence
 from paxos_twisted.net.greeting import LocalNode
 from paxos_twisted.net.log_in import LogIn
-from paxos_twisted.net.shares import DECISION_S
 from paxos_twisted.types import NO_NODE, ClientId, NodeId, Slot
 from paxos_twisted.wire.client import (
     Answer,
@@ -84,11 +83,6 @@ class Requests(Protocol):
     @property
     def is_outrun(self) -> bool:
         """Dear requests have no room for a while, whatever becomes of little ones: these may pass them."""
-        ...
-
-    @property
-    def open_price(self) -> int:
-        """What the requests cost that were taken and are not done."""
         ...
 
     @property
@@ -373,7 +367,7 @@ class ClientPort:
             return
         if self.listener is not None:
             self.listener.on_answered(commands)
-        outcome, is_delayed, asked = self._outcome_of, self.delay is not None, self.arrivals.shares.asked
+        outcome, is_delayed = self._outcome_of, self.delay is not None
         done: list[Arrival] = []
         touched: list[ClientStream] = []
         last: int = -1
@@ -387,8 +381,6 @@ class ClientPort:
                 if caller is not None:
                     stream, open_requests, answers = caller.stream, caller.open, caller.stream.answers
             if caller is None:
-                if client >= 0:
-                    asked[user_of(client)] += DECISION_S  # at another node
                 continue
             seq = command.seq
             arrival = open_requests.get(seq)

@@ -123,21 +123,8 @@ class Line:
             return
         self._leave(stream)
         if len(self._due) > 2 * len(self.frames) + 16:
-            self._tidy()
-
-    def move(self, user: int, other: "Line") -> None:
-        """Let the connections of a user wait in another line."""
-        self.settle()
-        for stream in [stream for stream in self.frames if stream.user == user]:
-            frames = self.frames.pop(stream)
-            self._leave(stream)
-            other.add(stream, frames.popleft())
-            other.frames[stream] += frames
-        self._tidy()
-
-    def _tidy(self) -> None:
-        self._due = [entry for entry in self._due if entry[2] in self.frames]
-        heapify(self._due)
+            self._due = [entry for entry in self._due if entry[2] in self.frames]
+            heapify(self._due)
 
     def _enter(self, stream: "ClientStream", since: float, price: int) -> None:
         self._number += 1

@@ -42,11 +42,6 @@ class Inputs:
         return self.driver.intake.is_outrun
 
     @property
-    def open_price(self) -> int:
-        """What the requests cost that were taken and are not done."""
-        return self.driver.intake.open_price
-
-    @property
     def leader(self) -> NodeId:
         """The known leader, or NO_NODE."""
         return self.driver.leader

@@ -162,7 +162,6 @@ class FakeRequests:
         self.is_congested = self.is_outrun = False
         self.price_max = LIMITS.price_open
         self.has_much_to_do = True
-        self.open_price = 0
         self.writes_done = 0
         self.leader = ME
         self.taken: list[tuple[bytes, Any]] = []

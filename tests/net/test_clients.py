@@ -31,7 +31,6 @@ from paxos_twisted.limits import (
 from paxos_twisted.net.arrivals import BYTES_PER_LOOK, CUT_AT_ONCE
 from paxos_twisted.net.client_stream import RETRY_AFTER_MS
 from paxos_twisted.net.clients import ELECTION_S, WORKING_S
-from paxos_twisted.net.shares import NOBODY
 from paxos_twisted.types import NO_NODE, ClientId, NodeId
 from paxos_twisted.wire.client import (
     AT_LEADER,
@@ -807,21 +806,6 @@ def test_what_comes_behind_held_requests_waits_behind_them() -> None:
     shell.turn.soon()
     shell.end_turn()
     assert [command.seq for _, command in shell.requests.taken] == [1, 2]
-
-
-def test_requests_stay_in_order_when_their_user_is_no_longer_the_greedy_one() -> None:
-    shell = Shell()
-    client, shares = shell.accept_client(), shell.clients.arrivals.shares
-    shell.end_turn()
-    shares.greedy, shares._is_pausing = 0, True
-    client.say(request(1))
-    shares.greedy = NOBODY
-    client.say(request(2))
-    assert shell.requests.taken == []
-    shares._go_on()
-    shell.end_turn()
-    assert [command.seq for _, command in shell.requests.taken] == [1, 2]
-    assert client.is_reading
 
 
 def test_held_requests_that_are_too_many_at_once_stay_in_order(monkeypatch: pytest.MonkeyPatch) -> None:
