@@ -72,7 +72,7 @@ class HandshakeRateLimiter:
         now = self._clock.seconds()
         if now - opened_at >= LONG_LIVED_S or self.is_exempt(principal):
             return
-        bucket = self._buckets[host] = self._buckets.pop(host, None) or _Bucket()
+        bucket = self._buckets[host] = self._buckets.pop(host, _Bucket())
         cost_s = PROBE_COST_S if is_probe else HANDSHAKE_COST_S
         bucket.empty_at = min(max(bucket.empty_at, now) + cost_s, now + CAPACITY_S)
         if len(self._buckets) > ADDRESSES_MAX:
