@@ -78,11 +78,6 @@ class SnapshotPiece(msgspec.Struct, array_like=True, tag=6, frozen=True, gc=Fals
     data: bytes
 
 
-def span_index(number: int) -> int:
-    """The index of the piece that holds span 0, 1 … of a `Bridge`."""
-    return -1 - number
-
-
 class SnapshotTaken(msgspec.Struct, array_like=True, tag=7, frozen=True, gc=False):
     """All `pieces` pieces of the snapshot of `slot` are written: it replaces the snapshot before it."""
 
@@ -98,7 +93,7 @@ class Truncated(msgspec.Struct, array_like=True, tag=8, frozen=True, gc=False):
     slot: Slot
 
 
-class Bridge(msgspec.Struct, array_like=True, tag=9, frozen=True, gc=False):
+class Bridge(msgspec.Struct, array_like=True, tag=9, frozen=True, gc=False, forbid_unknown_fields=True):
     """The log ends here, and that of the next epoch begins. All records before it go. The snapshot stays, and these
     commands lead from it to the seal: so nobody waits until the whole state is written. [rule 34]"""
 
@@ -109,8 +104,6 @@ class Bridge(msgspec.Struct, array_like=True, tag=9, frozen=True, gc=False):
     """In the next epoch."""
     formats: tuple[int, int] | None = None
     """That of the snapshot and these commands, and that of the next log. None: both are that of the data directory."""
-    spans: tuple[int, ...] = ()
-    """CRC-32 of each portion of runs that was written ahead, as a piece of the snapshot. They come before `runs`."""
 
 
 class Held(msgspec.Struct, array_like=True, tag=20, frozen=True, gc=False):
@@ -199,7 +192,7 @@ def unview_header(header: Header) -> Header:
     return Header(NO_SLOT - header.slot - header.count, header.count, header.rnd)
 
 
-class Cell(msgspec.Struct, array_like=True, tag=9, frozen=True, gc=False):
+class Cell(msgspec.Struct, array_like=True, tag=9, frozen=True, gc=False, forbid_unknown_fields=True):
     """EPaxos: all that this replica knows of one instance. The newest record of an instance counts."""
 
     at: Slot

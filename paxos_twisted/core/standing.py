@@ -107,12 +107,6 @@ def first_majority(before: Collection[tuple[NodeId, str]], seats: Sequence[Seat]
     return staying + new[: max(len(seats) // 2 + 1 - len(staying), 0)]
 
 
-def needed_learners(before: Collection[tuple[NodeId, str]], seats: Sequence[Seat]) -> list[NodeId]:
-    """The learners in the `first_majority`."""
-    first = first_majority(before, seats)
-    return [seat.node for seat in seats if seat.node in first and (seat.node, seat.identity) not in before]
-
-
 def gone(node: NodeId, epoch: int, seats: tuple[Seat, ...]) -> str:
     """Why a node is no member, or not with the data directory that it has."""
     if any(seat.node == node for seat in seats):

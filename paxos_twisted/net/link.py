@@ -1,11 +1,10 @@
 """The stream that this node dials to one peer, and its life.
 
     phase      event                          next       besides
-    STOPPED    start                          DIALLING   or WAITING, if it may wait
-    DIALLING   connected                      GREETING   say PeerHello; at once on a stream of the epoch before
+    STOPPED    start                          DIALLING
+    DIALLING   connected                      GREETING   say PeerHello
     DIALLING   no connection                  WAITING    tell REFUSED if refused after a loss
     GREETING   PeerWelcome                    UP         tell UP
-    GREETING   the peer greets, too           UP         tell UP; only on a stream of the epoch before
     GREETING   Rejected, nonsense, timeout    WAITING    log it, once per change
     GREETING   lost                           WAITING    the same
     UP         lost                           WAITING    tell LOST
@@ -19,7 +18,7 @@ first redial is immediate: no detector delay is needed to tell a dead process fr
 import random
 from collections.abc import Callable, Iterator
 from enum import Enum
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 from twisted.internet.error import ConnectionRefusedError
@@ -46,6 +45,9 @@ from paxos_twisted.net.tls import EncryptedDial
 from paxos_twisted.net.transport import Sockets
 from paxos_twisted.types import NodeId
 from paxos_twisted.wire.handshake import Rejected
+
+EPOCH_RETRIES: Final = 7
+"""Connection attempts (about a second in total) during which an epoch mismatch is treated as transient."""
 
 _log = Logger()
 
@@ -88,11 +90,8 @@ class PeerLink:
         """Why the peer does not let us in, or we do not let it; empty when nothing is wrong."""
         self.reason = ""
         """With which the peer has rejected the last greeting; empty: it has not, or nobody is there any more."""
-        self.redial_max_s = REDIAL_MAX_S
-        """The longest pause between two dials."""
         self.trouble = ""
         """Why there is no connection to the peer; empty when there is one."""
-        self._is_early = False  # see `connect_early`
         self._bytes_of_past_streams = 0
         self._local = local
         self._sockets = sockets
@@ -106,7 +105,7 @@ class PeerLink:
         self._connector: Connector | None = None
         self._connection: FrameConnection | None = None
         self._stream: FrameConnection | None = None  # the connection, while UP
-        self._is_kept = False  # the connection is of the epoch before, and its welcome has not come
+        self._retry_immediately = False  # The peer connected to this node during the current attempt.
 
     # What the peer links call
 
@@ -145,47 +144,24 @@ class PeerLink:
             self.sent[kind] += 1
             stream.send(payload)
 
-    def start(self, delay_s: float = 0.0) -> None:
-        """Begin to dial."""
+    def start(self) -> None:
+        """Start dialing the peer."""
         assert self.phase is Phase.STOPPED
-        if delay_s:
-            self.phase = Phase.WAITING
-            self._timer = self._connections.clock.callLater(delay_s, self._dial)
-        else:
-            self._dial()
-
-    def connect_early(self) -> None:
-        """Dial once, and say nothing: the connection is for a link of the next epoch."""
-        self._is_early = True
         self._dial()
-        self.phase = Phase.STOPPED
-
-    def take_over(self, before: "PeerLink") -> None:
-        """Use the stream that a link of the epoch before has kept, if it has one: `start` greets on it again."""
-        assert self.phase is Phase.STOPPED
-        kept = before._connection
-        if kept is not None and kept.is_open and before.address == self.address and self._connection is None:
-            before._connection = before._connector = None
-            self._connection, kept.role, kept.bytes_out = kept, _Outgoing(self), 0
-            self._is_kept = True
 
     def hurry(self) -> None:
         """Dial now instead of later: the peer has just greeted us, so it is there, and in this epoch."""
         if self.phase is Phase.WAITING:
             self._cancel_timer()
             self._dial()
-        if self._is_kept and self.phase is Phase.GREETING and not self.is_closing:
-            self._come_up()
+        elif self.phase in (Phase.DIALLING, Phase.GREETING):
+            self._retry_immediately = True  # A rejection from the peer's previous epoch may still be in flight.
 
-    def stop(self, *, keeps: bool = False) -> None:
-        """Stop dialling, and close the stream behind what is written. Nothing is told any more. `keeps`: a stream that
-        is up stays open, for the next epoch. No other one may: the answer to an old greeting could still come."""
-        is_kept = keeps and self.is_up and not self._is_kept
+    def stop(self) -> None:
+        """Stop dialing and reporting link states, and close the connection after flushing pending writes."""
         self.phase = Phase.STOPPED
-        self._stream, self._is_early = None, False
+        self._stream = None
         self._cancel_timer()
-        if is_kept:
-            return
         if self._connection is not None:
             self._connection.finish()
         elif self._connector is not None:
@@ -202,8 +178,6 @@ class PeerLink:
         """The connection can be written to."""
         connection = self._connection
         assert connection is not None
-        if self._is_early:
-            return
         if self.phase is Phase.STOPPED:  # stopped while the connection was being made
             connection.abort()
             return
@@ -226,8 +200,7 @@ class PeerLink:
     def on_greeting(self, payload: bytes) -> None:
         """The peer has answered our greeting, or sends what it must not send."""
         assert self._connection is not None
-        is_due, self._is_kept = self.phase is Phase.GREETING or (self._is_kept and self.is_up), False
-        if not is_due:
+        if self.phase is not Phase.GREETING:
             self._give_up("frame", f"node {self.peer} sends on a stream that only we send on")
             return
         try:
@@ -236,14 +209,17 @@ class PeerLink:
             self._reject(str(error))
             return
         self.reason = greeting.reason if isinstance(greeting, Rejected) else ""
-        if isinstance(greeting, Rejected):
+        if self.reason == "epoch" and self._attempts <= EPOCH_RETRIES:
+            self._close()
+        elif isinstance(greeting, Rejected):
             self._reject(greeting.text)
-        elif not self.is_up:
+        else:
             self._come_up()
 
     def _come_up(self) -> None:
         self._cancel_timer()
         self.phase = Phase.UP
+        self._retry_immediately = False
         self.connects += 1
         self._up_from = self._connections.clock.seconds()
         self.trouble = ""
@@ -272,7 +248,6 @@ class PeerLink:
         if self._connection is not None:
             self._bytes_of_past_streams += self._connection.bytes_out
         self._connection = self._connector = self._stream = None
-        self._is_kept = False
         if self.phase is Phase.STOPPED:
             return
         if was_up:
@@ -288,9 +263,7 @@ class PeerLink:
     def _dial(self) -> None:
         self._timer = None
         self.phase = Phase.DIALLING
-        if self._connection is not None:
-            self.on_made()
-            return
+        self._retry_immediately = False
         self._attempts += 1
         dial: ClientFactory[Protocol] = _Dial(self)
         if self._local.identity is not None:
@@ -300,8 +273,8 @@ class PeerLink:
     def _wait(self) -> None:
         self.phase = Phase.WAITING
         wait_s = 0.0
-        if self._attempts:
-            wait_s = min(self.redial_max_s, REDIAL_MIN_S * 2.0 ** min(self._attempts - 1, 10))
+        if self._attempts and not self._retry_immediately:
+            wait_s = min(REDIAL_MAX_S, REDIAL_MIN_S * 2.0 ** min(self._attempts - 1, 10))
             wait_s *= 0.5 + self._rng.random() / 2  # else nodes that start together dial together for ever
         self._timer = self._connections.clock.callLater(wait_s, self._dial)
 

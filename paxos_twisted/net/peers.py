@@ -3,17 +3,13 @@
 Data flows only from the one who dialled: messages of one node to another never overtake each other, and who sent a
 message is known from the handshake. `PeerLinks` is the `Network` of the driver.
 
-Each epoch has its own `PeerLinks`. A stream between two members that stay goes from one to the next, which saves the
-handshake of TLS: whoever has dialled greets again, and sends nothing more until the peer has welcomed or greeted him in
-that epoch.
-
-    messages of epoch 4 … │ PeerHello(epoch 5) │ … waits until the peer is in epoch 5, too … │ messages of epoch 5
+Each epoch has its own `PeerLinks` and its own connections. The handshake rejects peers in any other epoch, so a
+message never crosses an epoch boundary.
 """
 
 import random
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from itertools import combinations
 from typing import Any, Final, get_args
 
 import msgspec
@@ -24,26 +20,14 @@ from paxos_twisted.core.engine import LinkState
 from paxos_twisted.core.standing import LISTENING
 from paxos_twisted.limits import DIAL_TIMEOUT_S, LIMITS, PEER_SILENCE_S, REDIAL_MAX_S
 from paxos_twisted.net.connections import Connections
-from paxos_twisted.net.early import EarlyConnections
 from paxos_twisted.net.faults import FaultLayer
 from paxos_twisted.net.framing import FrameConnection, notice_silence
-from paxos_twisted.net.greeting import GreetingError, LocalNode, read_hello
+from paxos_twisted.net.greeting import LocalNode
 from paxos_twisted.net.held import HeldMessages
 from paxos_twisted.net.link import PeerLink
-from paxos_twisted.net.reactor import DelayedCall
 from paxos_twisted.net.transport import Sockets
 from paxos_twisted.types import NO_NODE, NodeId
 from paxos_twisted.wire.handshake import PeerHello, PeerWelcome, Rejected
-
-KEPT_S: Final = 1.0
-"""So long a stream of the epoch before may take to greet again. Its peer has left. Or it has missed the seal, and is
-told so when it dials anew."""
-
-LATER_S: Final = 0.05
-"""By then an epoch serves clients, as a rule."""
-
-PACE_S: Final = 0.04
-"""From then on one more pair of members connects in this time: handshakes take processor time."""
 
 LISTEN_S: Final = DIAL_TIMEOUT_S + REDIAL_MAX_S
 """Whoever misses this node has dialled it by then."""
@@ -80,16 +64,12 @@ class PeerLinks:
         self._stranger = NO_NODE, 0.0  # who is no member and has greeted from a later epoch; until when that counts
         self._listened_s = connections.clock.seconds() + LISTEN_S
         self._is_stopped = False
-        self._rng = rng
-        self._next: PeerLinks | None = None  # those of the next epoch
-        self._before: tuple[PeerLinks, DelayedCall] | None = None  # those of the last one, and when their streams end
         self.kinds: tuple[type[Any], ...] = get_args(message_type) or (message_type,)
         """The message types."""
         new_link = partial(
             PeerLink, local=local, sockets=sockets, connections=connections, rng=rng, on_link=on_link, kinds=self.kinds
         )
         self.links = {peer: new_link(peer=peer, address=address) for peer, address in sorted(addresses.items())}
-        self.early = EarlyConnections(new_link, connections.clock)
         self.streams: dict[NodeId, PeerStream] = {}
         """The streams that peers have dialled."""
         self.received: dict[NodeId, dict[type[Any], int]] = {peer: dict.fromkeys(self.kinds, 0) for peer in self.links}
@@ -116,51 +96,15 @@ class PeerLinks:
         for link in self.links.values():
             link.start()
 
-    def take_over(
-        self, before: "PeerLinks", first: Collection[NodeId], leader: NodeId, delay_s: float, *, is_member: bool = True
-    ) -> None:
-        """Start with the streams that the links of the epoch before have kept. Clients wait now, so only the `first`
-        members greet at once: their `leader`, or else each other. All other pairs take turns, well within the failure
-        detector's `delay_s`."""
-        node, clock = self.local.node, self.connections.clock
-        pairs = sorted(map(set, combinations(sorted({node, *self.links}), 2)), key=lambda pair: leader not in pair)
-        later = [pair for pair in pairs if not pair <= set(first)]  # these have to shake hands
-        scale = min(0.6 * delay_s / (LATER_S + PACE_S * max(len(later), 1)), 1)
-        for peer, link in self.links.items():
-            for old in before.early.links, before.links:
-                if peer in old:
-                    link.take_over(old[peer])
-            if not is_member:
-                link.start(REDIAL_MAX_S * (1 + self._rng.random()))
-            elif {node, peer} in later:
-                link.start((LATER_S + PACE_S * (later.index({node, peer}) + 1)) * scale)
-            elif leader not in (NO_NODE, node, peer):
-                link.start((LATER_S + PACE_S * self._rng.random()) * scale)
-            else:
-                link.start()
-        before._next = self
-        for stream in [*before.streams.values(), *before.early.take_streams()]:
-            before.pass_on(stream)
-        self._before = before, clock.callLater(KEPT_S, self._end_before)
-
-    def stop(self, *, keeps: bool = False) -> None:
-        """Stop dialling and sending; what has been written still goes out. Streams from peers end too. `keeps`: all
-        streams stay open for the next epoch; no message of this one is taken any more."""
+    def stop(self) -> None:
+        """Stop dialing and delivering messages, and close all connections after flushing pending writes."""
         self._is_stopped = True
         self.receive = lambda sender, message: None  # whoever took them may be in the next epoch soon
         self._held.clear()
-        self._end_before()
         for link in self.links.values():
-            link.stop(keeps=keeps)
-        for stream in [] if keeps else list(self.streams.values()):
+            link.stop()
+        for stream in list(self.streams.values()):
             stream.connection.finish()
-
-    def _end_before(self) -> None:
-        if self._before is not None:
-            (before, timer), self._before = self._before, None
-            before.stop()
-            if timer.active():
-                timer.cancel()
 
     def send(self, receivers: tuple[NodeId, ...], message: Any) -> None:
         """Send a message at the end of this turn, encoded once. It may be lost; it never arrives changed."""
@@ -216,11 +160,6 @@ class PeerLinks:
         """Take a peer's stream, or reject it and return None."""
         node = hello.sender
         rejected = self.local.check_peer(hello, connection.who)
-        if rejected is not None and rejected.reason != "certificate" and self.early.expects(hello):
-            stream = PeerStream(self, connection, node)
-            stream.hello = hello
-            self.early.keep(stream)
-            return stream
         if self._is_stopped:
             connection.abort()
             return None
@@ -249,20 +188,8 @@ class PeerLinks:
         self.links[node].hurry()
         return stream
 
-    def pass_on(self, stream: "PeerStream") -> None:
-        """Give a stream that has greeted again to the links of the next epoch, if they are there."""
-        hello, connection = stream.hello, stream.connection
-        if hello is None or not connection.is_open:
-            return
-        if self._next is None:
-            self._hear_of(hello.epoch)
-            return
-        self.forget(stream)
-        connection.bytes_in = 0
-        connection.role = self._next.welcome(connection, hello) or stream
-
     def _hear_of(self, epoch: int) -> None:
-        if epoch > self._epoch_heard and not self._is_stopped:
+        if epoch > self._epoch_heard:
             self._epoch_heard = epoch
             self.on_newer_epoch()
 
@@ -322,7 +249,9 @@ class PeerLinks:
         self.connections.rejected[key] = self.connections.rejected.get(key, 0) + 1
         if self._refusals.get(node) != rejected.text:
             self._refusals[node] = rejected.text
-            _log.error("rejected node {node} at {at}: {text}", node=node, at=connection.address, text=rejected.text)
+            # Members enter an epoch at different times. The dialing node logs an error if the mismatch persists.
+            emit = _log.info if rejected.reason == "epoch" else _log.error
+            emit("rejected node {node} at {at}: {text}", node=node, at=connection.address, text=rejected.text)
 
 
 class PeerStream:
@@ -331,8 +260,6 @@ class PeerStream:
     def __init__(self, links: PeerLinks, connection: FrameConnection, node: NodeId) -> None:
         self.connection = connection
         self.node = node
-        self.hello: PeerHello | None = None
-        """With which the peer has greeted again, in a later epoch."""
         self._links = links
 
     def on_made(self) -> None:
@@ -342,21 +269,11 @@ class PeerStream:
         """Take messages."""
         links, node = self._links, self.node
         decode, receive, have_sender = links.decode, links.receive, links.have_sender
-        received = links.received.get(node, {})
+        received = links.received[node]
         for payload in frames:
-            if self.hello is not None:
-                self._fail(f"node {node} sent a frame before it was welcomed")
-                return
             try:
                 message = decode(payload)
             except Exception as error:  # whatever a decoder may find to raise: it is the stream's fault, not ours
-                self.hello = self._later_hello(payload)
-                if self.hello is not None:
-                    links.pass_on(self)
-                    if self.connection.role is self:
-                        continue
-                    self.connection.role.on_frames(frames)
-                    return
                 self._fail(f"node {node} sent a frame that is no message: {error}")
                 return
             kind = type(message)
@@ -367,13 +284,6 @@ class PeerStream:
             if links.faults is not None and links.faults.cuts(node, links.local.node, message):
                 continue
             receive(node, message)
-
-    def _later_hello(self, payload: bytes) -> PeerHello | None:
-        try:
-            hello = read_hello(payload)
-        except GreetingError:
-            return None
-        return hello if isinstance(hello, PeerHello) and hello.epoch > self._links.local.epoch else None
 
     def on_bad_stream(self, text: str) -> None:
         """The stream is broken."""

@@ -11,14 +11,13 @@ ask again.
 
 import sqlite3
 import time
-from collections.abc import Callable, Collection, Coroutine, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 import msgspec
 from twisted.application.service import Service
-from twisted.internet.defer import Deferred, TimeoutError
+from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThreadPool
@@ -27,14 +26,11 @@ from twisted.logger import Logger
 from paxos_twisted.address import parse_address
 from paxos_twisted.core.command import Seal, Seat
 from paxos_twisted.core.records import SnapshotPiece, SnapshotTaken
-from paxos_twisted.core.standing import Standing, first_majority, gone, needed_learners, standing_in
+from paxos_twisted.core.standing import Standing, gone, standing_in
 from paxos_twisted.formats import problem_of
-from paxos_twisted.limits import REDIAL_MAX_S
-from paxos_twisted.net.peers import LATER_S, PACE_S
 from paxos_twisted.net.reactor import DelayedCall
 from paxos_twisted.node.assemble import Parts
 from paxos_twisted.node.learner import Learned, Learner, passage_behind
-from paxos_twisted.observe import logs
 from paxos_twisted.observe.node_api import (
     NO_SOURCE,
     TIMEOUT_S,
@@ -46,8 +42,8 @@ from paxos_twisted.observe.node_api import (
     apis_of,
 )
 from paxos_twisted.replica.bridge import cross, cross_as_learner
+from paxos_twisted.replica.driver import PREPARE_TTL_MS
 from paxos_twisted.replica.inputs import Inputs
-from paxos_twisted.replica.spans import PREPARED_MS
 from paxos_twisted.replica.tail import Ended, Place, Tail
 from paxos_twisted.storage.archive import Passage, PassageError
 from paxos_twisted.storage.backup import Backup, BackupError
@@ -64,12 +60,6 @@ LOOK_S: Final = 1.0
 SOON_S: Final = 0.2
 """A learner asks this often what is new. And a member that hears of a newer epoch gives the seal so long to come."""
 
-APART_S: Final = PACE_S / 2
-"""Learners and leavers get to the next epoch this far apart: they may share their processors with those that serve."""
-
-ROUNDS: Final = 4
-"""So often a learner gets what is new before a seal that needs it. Each time that is less."""
-
 PATIENCE_S: Final = 10.0
 """For a member that gives its state: it may have much to do, and to begin again costs more."""
 
@@ -85,8 +75,8 @@ class Epoch(NamedTuple):
     """See `paxos_twisted.core.standing.Standing`."""
     leader: NodeId = NO_NODE
     """Whom the seal names, if this node has applied it."""
-    first: Collection[NodeId] = ()
-    """See `first_majority`; empty: the others have begun without this node."""
+    is_applied: bool = False
+    """Whether this node applied the reconfiguration itself, rather than discovering it from a peer."""
 
 
 class Found(NamedTuple):
@@ -110,19 +100,15 @@ class Epochs(Service):
         self.ended: tuple[Ended, ...] = ()
         """What archives may still want from before the members changed."""
         self.leader = NO_NODE
-        self.first: Collection[NodeId] = ()
-        """Those of the epoch that has begun here last, see `Epoch`."""
+        """Initial leader of the current epoch, or NO_NODE if unknown."""
         self._node = node
         self._since = Since(node.config.node(node.node).data_dir)
         self.learner = Learner(node.node, node.config.shared, self._apis_at)
         self._is_told = False  # of a newer epoch, by a peer that may have no majority without this node
         self._named: tuple[Seat, ...] = ()  # by the operator, for an empty node whose file may be old
         self._is_saving = False  # pieces of the learner's snapshot are on their way to the disk
-        self._pauses: dict[Deferred[None], tuple[NodeId, DelayedCall]] = {}  # who waits here, and until when
-        self._awaited: dict[NodeId, Deferred[None]] = {}  # fire when these learners ask next
-        self._prepared_until_s = self._needed_until_s = 0.0  # of this node, as a learner
+        self._prepared_until_s = 0.0  # of this node, as a learner
         self._next: DelayedCall | None = None  # None while it looks
-        self._lines: DelayedCall | None = None  # until then those of the log are put off
 
     def startService(self) -> None:
         """Begin to look around."""
@@ -133,51 +119,8 @@ class Epochs(Service):
         """End it."""
         super().stopService()
         self.learner.is_stopped = True
-        self._write_lines()
         if self._next is not None and self._next.active():
             self._next.cancel()
-        self._end_pauses([learner for learner, _ in self._pauses.values()], 0)
-
-    def pause(self, learner: NodeId) -> "Deferred[None]":
-        """A learner makes its pause here, not at home: so it hears at once when the members have changed."""
-        pause: Deferred[None] = Deferred()
-        delay_s = LOOK_S if self._node.inputs.is_stopped else SOON_S
-        self._pauses[pause] = learner, self._node.reactor.callLater(delay_s, self._end, pause)
-        if (awaited := self._awaited.pop(learner, None)) is not None and not awaited.called:
-            awaited.callback(None)
-        return pause
-
-    def once_near(self, parts: Parts, seats: tuple[Seat, ...], then: Callable[[], None]) -> None:
-        """Do something when the learners that clients would wait for have nearly all, and wait here for the rest."""
-        founders = parts.driver.participation.standing.founders
-
-        async def feed() -> None:
-            with suppress(TimeoutError):  # it asks another member, or is gone
-                for learner in needed_learners(founders, seats) * ROUNDS:
-                    asks = self._awaited[learner] = Deferred()
-                    self._end_pauses([learner], SOON_S)
-                    await asks.addTimeout(LOOK_S / 2, cast(IReactorTime, self._node.reactor))
-            if parts is self._node.parts:
-                then()
-
-        self._run(feed())
-
-    def _end_pauses(self, now: Collection[NodeId], others_s: float) -> None:
-        """Those of some learners `now`, and the others after so many seconds, one by one."""
-        for rank, (pause, (learner, timer)) in enumerate(sorted(self._pauses.items(), key=lambda item: item[1][0])):
-            timer.cancel()
-            if learner in now:
-                self._end(pause)
-            else:
-                self._pauses[pause] = learner, self._node.reactor.callLater(others_s + rank * APART_S, self._end, pause)
-
-    def _end(self, pause: "Deferred[None]") -> None:
-        del self._pauses[pause]
-        pause.callback(None)
-
-    def on_entered(self) -> None:
-        """Tell the learners; a little later those that the first majority does not need."""
-        self._end_pauses(self.first, LATER_S)
 
     def learner_status(self) -> LearnerStatus | None:
         """For /status."""
@@ -186,21 +129,18 @@ class Epochs(Service):
             return None
         return self.learner.status
 
-    def prepare(self, parts: Parts, epoch: int, seats: tuple[Seat, ...]) -> bool:
-        """This epoch is to begin soon: write what can be written now, and connect. Returns whether that is written.
-        A node that has no state yet asks these members for it, too."""
+    def prepare(self, parts: Parts, seats: tuple[Seat, ...]) -> bool:
+        """Request a recent snapshot ahead of a membership change, and return whether this node is ready.
+
+        A node that has no state yet uses `seats` to find members from which to fetch it.
+        """
         driver, learner = parts.driver, self.learner
         founders = driver.participation.standing.founders
         if not (founders or learner.has_state):
             self._named = seats
             return True
-        before = founders or [(seat.node, seat.identity) for seat in learner.seats]
-        first, needed = first_majority(before, seats), needed_learners(before, seats)
-        others = first if driver.node in needed else needed if driver.node in first else []
-        addresses = {one.node: parse_address(one.address) for one in seats if one.node in {*others} - {driver.node}}
-        parts.links.early.connect(addresses, epoch)
         if founders:
-            return not driver.participation.takes_part or driver.preparation.renew()
+            return not driver.participation.takes_part or driver.prepare_transition()
         now_s = self._node.reactor.seconds()
         is_wanted, draft = learner.wants_snapshot, learner.draft  # in this order: its thread may begin one just now
         # Not beside a restored backup: the disk keeps only a newer snapshot.
@@ -208,15 +148,14 @@ class Epochs(Service):
         if can_write and not is_wanted and draft is None:
             is_wanted = learner.wants_snapshot = True
             self._look_anew(0)
-        self._prepared_until_s = now_s + PREPARED_MS / 1000
-        self._needed_until_s = self._prepared_until_s if driver.node in needed else 0.0
-        return not (can_write and (is_wanted or draft is None or draft.taken is None or draft.is_ahead))
+        self._prepared_until_s = now_s + PREPARE_TTL_MS / 1000
+        return not (can_write and (is_wanted or draft is None or draft.taken is None))
 
     @property
     def _has_more_pieces(self) -> bool:
         learner = self.learner
         is_wanted, draft = learner.wants_snapshot, learner.draft  # in the same order
-        return learner.has_state and (is_wanted or (draft is not None and draft.has_more))
+        return learner.has_state and (is_wanted or (draft is not None and draft.taken is None))
 
     def since_ms(self) -> dict[str, int]:
         """Since when each member is one, by its id. For /status."""
@@ -234,32 +173,16 @@ class Epochs(Service):
             return
         assert self._node.parts is not None
         standing = self._node.parts.driver.participation.standing
-        self.put_lines_off()
-        self._node.put_tick_off()
-        first = first_majority(standing.founders, seal.members)
-        self._end_pauses(first, LOOK_S)  # so they write their bridges while this node does
-        parts, epoch = self._pause(), Epoch(seal.epoch + 1, seal.members, standing.rescue, seal.leader, first)
+        parts, epoch = self._pause(), Epoch(seal.epoch + 1, seal.members, standing.rescue, seal.leader, is_applied=True)
         # Clients still get the answers of this turn, and peers its messages.
         self._node.reactor.callLater(0, lambda: self._run(self._pass(parts, seal, epoch)))
         self._node.turn.soon()  # else the node would wait for the next event before it looks at its timers
-
-    def put_lines_off(self) -> None:
-        """Clients wait now: write the lines of the log when they are served again."""
-        if self._lines is None or not self._lines.active():
-            logs.put_off(True)
-            self._lines = self._node.reactor.callLater(2 * LATER_S, self._write_lines)
-
-    def _write_lines(self) -> None:
-        if self._lines is not None and self._lines.active():
-            self._lines.cancel()
-        logs.put_off(False)
 
     def _pause(self) -> Parts:
         parts = self._node.parts
         assert parts is not None
         hold_clients(parts, self._node.inputs)
         self._node.inputs.is_stopped = parts.clients.is_draining = True
-        self._end_pauses((), LOOK_S)  # until the next epoch begins here they would be refused
         return parts
 
     def _run(self, steps: Coroutine[Any, Any, None]) -> None:
@@ -273,11 +196,6 @@ class Epochs(Service):
         state.pass_seal(seal)
         self.ended = driver.tail.end(last, state.applied)
         standing = self._leave(parts, epoch)
-        if standing.forgotten:  # nobody waits for this node
-            rank = sum(node < driver.node and node not in dict(standing.founders) for node in driver.addresses)
-            await deferLater(cast(IReactorTime, self._node.reactor), LATER_S + rank * APART_S)
-            parts.links.stop()
-            self._look_anew(LOOK_S + rank * SOON_S)
         if (written := cross(driver, standing, formats)) is not None:
             await self._node.go_on(written)
         else:
@@ -292,9 +210,7 @@ class Epochs(Service):
             return
         standing = msgspec.structs.replace(standing, begins=state.applied)
         formats = draft.format, state.application.format
-        await self._node.go_on(
-            cross_as_learner(parts.driver, draft.taken, draft.spans, draft.runs, standing, formats), state
-        )
+        await self._node.go_on(cross_as_learner(parts.driver, draft.taken, draft.runs, standing, formats), state)
 
     def _leave(self, parts: Parts, epoch: Epoch) -> Standing:
         """End what belongs to the old epoch. Returns what this node is in the new one."""
@@ -303,12 +219,12 @@ class Epochs(Service):
         names = ", ".join(map(str, members))
         log.info("epoch {epoch} begins, with the members {members}", epoch=epoch.number, members=names)
         self._node.events.happenings.note("sealed")
-        self.leader, self.first = epoch.leader, epoch.first or members
-        parts.links.stop(keeps=True)
+        self.leader = epoch.leader
+        parts.links.stop()
         parts.hasher.stop()
         parts.clients.tell_members(epoch.seats)
         heir = node if epoch.leader == NO_NODE else epoch.leader
-        at = next((seat for seat in epoch.seats if seat.node == heir and epoch.first), None)  # it has applied the seal
+        at = next((seat for seat in epoch.seats if seat.node == heir and epoch.is_applied), None)
         parts.clients.give_up(f"the members have changed at node {node}; repeat the request, with the same seq", at)
         parts.driver.reads.give_up()
         self._is_told = self._is_saving = False
@@ -370,14 +286,11 @@ class Epochs(Service):
         elif parts.driver.participation.takes_part and not (is_told or parts.links.is_in_other_epoch):
             self._look_in(LOOK_S)
         else:
-            for link in parts.links.links.values():  # a learner is refused, and each handshake costs a member time
-                link.redial_max_s = PATIENCE_S if self.learner.has_state else REDIAL_MAX_S
             if self._node.reactor.seconds() >= self._prepared_until_s:
                 self.learner.draft, self.learner.wants_snapshot = None, False
             participation, tail = parts.driver.participation, parts.driver.tail
             asked = participation.standing, participation.identity, (tail.log, tail.last)
-            waits = not (is_told or self._has_more_pieces)
-            found = self.in_thread(lambda: self._search(*asked, waits=waits)).addCallback(self._found, parts)
+            found = self.in_thread(lambda: self._search(*asked)).addCallback(self._found, parts)
             found.addCallback(self._write_pieces, parts)
             found.addErrback(lambda failure: log.failure("cannot see whether the members have changed", failure))
             found.addCallback(self._look_again, self._node.reactor.seconds())
@@ -404,9 +317,14 @@ class Epochs(Service):
         return self.in_thread(self.learner.next_pieces).addCallback(write)
 
     def _look_again(self, _: object, begun_s: float) -> None:
-        now_s = self._node.reactor.seconds()
-        rest_s, is_needed = max(begun_s + SOON_S - now_s, 0), now_s < self._needed_until_s and self.learner.is_following
-        self._look_in(0 if self._is_told or is_needed else rest_s if self.learner.has_state else LOOK_S)
+        if self._is_told:
+            self._look_in(0)
+        elif self.learner.is_following:
+            self._look_in(max(begun_s + SOON_S - self._node.reactor.seconds(), 0))
+        else:
+            # Members reject polls while they switch epochs. Quick retries would exhaust the learner's attempts and
+            # make it discard its state. The first handshake from the new epoch ends this wait early.
+            self._look_in(LOOK_S)
 
     def _apis_at(self, seats: Sequence[Seat]) -> dict[NodeId, NodeApi]:
         """The pages of the other nodes: of those of the configuration, and of these."""
@@ -419,9 +337,8 @@ class Epochs(Service):
         apis = apis_of(node.config, PATIENCE_S, node.identity) | apis
         return {other: api for other, api in apis.items() if other != node.node}
 
-    def _search(self, standing: Standing, identity: str, place: Place, *, waits: bool = False) -> Found | None:
-        """In a thread: ask the others. A new node learns meanwhile. `place`: how far this node is in its own epoch.
-        `waits`: see `Learner.follow`."""
+    def _search(self, standing: Standing, identity: str, place: Place) -> Found | None:
+        """In a thread: ask the others. A new node learns meanwhile. `place`: how far this node is in its own epoch."""
         learner = self.learner
         if standing.founders:
             learner.forget()
@@ -438,12 +355,10 @@ class Epochs(Service):
                     learner.status = LearnerStatus(trouble="" if has_source else NO_SOURCE)
                 learner.begin(seen, identity)
             return found
-        before = [(seat.node, seat.identity) for seat in learner.seats]
-        if (ended := learner.follow(identity, waits=waits)) is None:
+        if (ended := learner.follow(identity)) is None:
             return None
         seal, learned = ended
-        first = first_majority(before, seal.members)
-        return Found(Epoch(seal.epoch + 1, seal.members, learner.rescue, seal.leader, first), learned=learned)
+        return Found(Epoch(seal.epoch + 1, seal.members, learner.rescue, seal.leader, is_applied=True), learned=learned)
 
     def _search_file(
         self, asked: dict[NodeId, NodeApi], standing: Standing, identity: str, place: Place

@@ -23,7 +23,6 @@ from paxos_twisted.core.users import Users
 from paxos_twisted.formats import problem_of
 from paxos_twisted.limits import LIMITS, Limits
 from paxos_twisted.observe.node_api import TIMEOUT_S, LearnerStatus, NodeApi, NodeError, NodeStatus
-from paxos_twisted.replica.spans import Spans
 from paxos_twisted.replica.tail import RUN_BYTES, Place
 from paxos_twisted.storage.archive import Passage, PassageError, open_passage
 from paxos_twisted.storage.backup import Backup, BackupError, Head
@@ -39,7 +38,7 @@ PIECES_AT_ONCE: Final = 16
 """After so many pieces of its snapshot a learner looks what is new; after more, if clients write more meanwhile."""
 
 ROOM: Final = 3
-"""A learner keeps its snapshot until the commands behind it are so many times a full log and the state."""
+"""A learner discards its snapshot once the commands after it exceed this multiple of `Limits.log_kept_bytes`."""
 
 log = Logger()
 
@@ -51,24 +50,13 @@ class Draft:
         self.format = state.application.format
         self.taken: SnapshotTaken | None = None
         """Once all pieces were given out."""
-        self.spans = Spans(state.applied, limits)
         self.runs: list[DecidedRun] = []
-        """Behind the spans."""
+        """Commands applied after the snapshot, for the transition record."""
         self._limits = limits
         self._picture = state.photograph()
         self._pieces = 0
         self._room_bytes = ROOM * limits.log_kept_bytes
-        self._runs_bytes = 0
-
-    @property
-    def has_more(self) -> bool:
-        """There is something to write."""
-        return self.taken is None or (self.taken.slot != NO_SLOT and self._runs_bytes >= self._limits.piece_bytes)
-
-    @property
-    def is_ahead(self) -> bool:
-        """So much is to be written that the learner waits for its disk. Else the bridge would grow with the load."""
-        return self.has_more and self._runs_bytes >= self._limits.window_bytes
+        self._runs_bytes = 0  # Added since the last call to `next_pieces`.
 
     def add(self, run: DecidedRun) -> bool:
         """The next commands. False: there are so many now that a new snapshot is better."""
@@ -78,7 +66,7 @@ class Draft:
         return self._room_bytes > 0
 
     def next_pieces(self) -> list[SnapshotPiece]:
-        """Some more, to be written in this order; spans, too."""
+        """Return the next snapshot chunks, in the order in which they must be written."""
         picture, pieces = self._picture, list[SnapshotPiece]()
         count = max(PIECES_AT_ONCE, min(self._runs_bytes, self._limits.window_bytes) // self._limits.piece_bytes)
         while self.taken is None and len(pieces) < count:
@@ -87,12 +75,7 @@ class Draft:
             else:
                 pieces.append(SnapshotPiece(picture.slot, self._pieces, data))
                 self._pieces += 1
-                self._room_bytes += ROOM * len(data)
-        size = 0
-        while size < self._limits.window_bytes and (span := self.spans.take(self.runs)):
-            pieces.append(span)
-            size += len(span.data)
-        self._runs_bytes = sum(len(run.body) for run in self.runs)
+        self._runs_bytes = 0
         return pieces
 
 
@@ -149,12 +132,8 @@ class Learner:
 
     @property
     def is_following(self) -> bool:
-        """Its last question was answered, and it may ask the next one."""
-        return self._state is not None and not self._failures and self._may_ask
-
-    @property
-    def _may_ask(self) -> bool:
-        return not (self.is_stopped or ((draft := self.draft) is not None and draft.is_ahead))
+        """Whether the learner has a state and its last poll succeeded."""
+        return self._state is not None and not self._failures
 
     def begin(self, statuses: Sequence[NodeStatus], identity: str) -> None:
         """Fetch the state from a member that serves, if there is one. Rather not from the leader: it has most to do."""
@@ -202,13 +181,16 @@ class Learner:
         self._state, self._place, self.status = state, (head.log, head.slot), LearnerStatus(head.slot)
         log.info("this node has the state after slot {slot}, and follows without a vote", slot=head.slot)
 
-    def follow(self, identity: str, *, waits: bool) -> tuple[Seal, Learned | None] | None:
-        """Apply what is new, as far as the disk keeps up, or up to a seal, which is returned. If it names this data
-        directory, the state is given away with it. `waits`: if it has caught up, it makes a pause at the member that it
-        asks."""
+    def follow(self, identity: str) -> tuple[Seal, Learned | None] | None:
+        """Fetch and apply new commands, stopping at a reconfiguration.
+
+        Returns:
+            None if no reconfiguration was applied. Otherwise the command and, if it makes the data directory
+            `identity` a member, the state, which the caller then owns.
+        """
         state = self._state
         assert state is not None
-        while self._may_ask and (passage := self._next(waits and self.status.is_caught_up)) is not None:
+        while not self.is_stopped and (passage := self._next()) is not None:
             for _, run in passage.runs:
                 replay(state, run.slot, run.count, run.body)
                 if (draft := self.draft) is not None and not draft.add(run):
@@ -238,12 +220,12 @@ class Learner:
             self.wants_snapshot = False
         return [] if self.draft is None else self.draft.next_pieces()
 
-    def _next(self, waits: bool) -> Passage | None:
+    def _next(self) -> Passage | None:
         """Ask one member after the other. A frozen one is soon passed over; if none answers, all may just be busy."""
         troubles, timeout_s = [], TIMEOUT_S * 2**self._failures
         for api in self._sources:
             try:
-                passage = passage_behind(api.with_timeout(timeout_s), self._place, self._node, waits=waits)
+                passage = passage_behind(api.with_timeout(timeout_s), self._place, self._node)
             except (NodeError, PassageError) as error:
                 troubles.append(f"node {api.node}: {error}")
             else:
@@ -261,12 +243,12 @@ class Learner:
         self._state, self.draft, self.status = None, None, LearnerStatus(trouble=trouble)
 
 
-def passage_behind(api: NodeApi, place: Place, learner: NodeId = NO_NODE, *, waits: bool = False) -> Passage:
+def passage_behind(api: NodeApi, place: Place, learner: NodeId = NO_NODE) -> Passage:
     """What a node has applied behind a place, or the beginning of that. For a `learner` it keeps the rest.
 
     Raises:
         NodeError, PassageError: it does not tell.
     """
     log_name, slot = place
-    with api.long_order("archive", {"log": log_name, "slot": slot, "learner": learner, "wait": waits}) as answer:
+    with api.long_order("archive", {"log": log_name, "slot": slot, "learner": learner}) as answer:
         return open_passage(answer.read())

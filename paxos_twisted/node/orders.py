@@ -155,10 +155,9 @@ class Orders:
             pieces = driver.tail.learners.give_state(learner, picture.slot, pieces)
         return Reply(200, "application/octet-stream", Stream(self._clock, pieces))
 
-    def archive(self, order: dict[str, Any]) -> "Reply | Deferred[Reply]":
+    def archive(self, order: dict[str, Any]) -> Reply:
         """What was applied behind a slot: {"log": as the backup says, "slot": …}. See `paxos_twisted.storage.archive`.
-        For {"learner": an id} the rest is kept. With {"wait": true} the answer comes a little later, or as soon as the
-        members have changed.
+        For {"learner": an id} the rest is kept.
 
         Raises:
             Refusal: this node does not have it any more (410), or is not ready.
@@ -167,12 +166,7 @@ class Orders:
         log_name, slot = order.pop("log", None), order.pop("slot", None)
         if not isinstance(log_name, str) or type(slot) is not int:
             raise ValueError("this order takes log and slot")
-        learner, waits, parts = _learner_of(order), order.pop("wait", False) is True, self._parts()
-        if waits and self._epochs is not None and parts is not None and log_name == parts.driver.tail.log:
-            return self._epochs.pause(learner).addCallback(lambda _: self._passage(order, log_name, slot, learner))
-        return self._passage(order, log_name, slot, learner)
-
-    def _passage(self, order: dict[str, Any], log_name: str, slot: int, learner: NodeId) -> Reply:
+        learner = _learner_of(order)
         driver = self._running(order).driver
         behind = driver.tail.behind(log_name, Slot(slot), learner)
         if driver.lack and driver.state.seal is None and (behind is None or behind.is_all):  # others may have more
@@ -196,7 +190,7 @@ class Orders:
         parts = self._running(order)
         if parts.driver.participation.standing.founders and epoch != parts.driver.state.epoch:
             raise Refusal(f"node {parts.driver.node} is in epoch {parts.driver.state.epoch}")
-        return {"is_ready": self._epochs is None or self._epochs.prepare(parts, epoch + 1, seats)}
+        return {"is_ready": self._epochs is None or self._epochs.prepare(parts, seats)}
 
     def members(self, order: dict[str, Any]) -> dict[str, Any]:
         """Let the cluster go on with other members: {"epoch": the one that ends, "members": [as in /status], "format":
@@ -223,11 +217,7 @@ class Orders:
             if driver.state.users.called(f"node-{seat.node}") and seat.node not in driver.addresses:
                 raise ValueError(f"node {seat.node} was logged out, and its old key would fit again; take another id")
         hold = partial(hold_clients, parts, self._inputs)  # behind the seal they would be void
-        seal = partial(self._inputs.call, driver.seal, seats, format_no, hold)
-        if self._epochs is None:
-            seal()
-        else:
-            self._epochs.once_near(parts, seats, seal)
+        self._inputs.call(driver.seal, seats, format_no, hold)
         return {"epoch": epoch + 1}
 
     def handover(self, order: dict[str, Any]) -> dict[str, Any]:

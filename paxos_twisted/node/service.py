@@ -325,7 +325,6 @@ class NodeService(MultiService):
             self._listener.clients = parts.clients
             self._attend(parts)
             hold_clients(before._replace(clients=parts.clients), self.inputs)
-        self.epochs.on_entered()
         old, new = before.driver.participation.standing, recovered.standing
         self.events.await_members(node for node, _ in {*new.founders} - {*old.founders})
         if recovered.snapshot is not None and parts.clients.feeds is not None:
@@ -333,12 +332,8 @@ class NodeService(MultiService):
         if self.store.is_full:
             self.inputs.on_disk(DiskState.FULL)
         if _has_its_id(parts.driver):
-            is_member, delay_s = not new.forgotten, self.config.shared.settings.delay_ms / 1000
-            parts.links.take_over(before.links, self.epochs.first, self.epochs.leader, delay_s, is_member=is_member)
-        else:
-            before.links.stop()
-        self.inputs.call(arrive, parts.driver, old, self.epochs.leader, int(time.monotonic() * 1000), 2 * TICK_MS)
-        self.put_tick_off()
+            parts.links.start()
+        self.inputs.call(arrive, parts.driver, old, self.epochs.leader, int(time.monotonic() * 1000))
         if self._tune:
             self.reactor.callLater(COLLECT_S, gc.collect)
 
@@ -411,11 +406,6 @@ class NodeService(MultiService):
         assert self.parts is not None
         self.store.hand_over()
         self.parts.clients.take_in()
-
-    def put_tick_off(self) -> None:
-        """The engine has just been told the time, and clients wait for other work."""
-        if self._tick.running:
-            self._tick.reset()
 
     def _on_tick(self) -> None:
         now = time.monotonic()
@@ -584,8 +574,6 @@ class _Shell:
 
     def on_event(self, event: Event) -> None:
         """A past fact."""
-        if getattr(event, "cause", "") == "sealed":
-            self._node.epochs.put_lines_off()
         self._node.events.on_event(event)
 
     def on_sealed(self, seal: Seal) -> None:

@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from time import monotonic, time
 from typing import Any, Final
 
-from twisted.logger import ILogObserver, LogEvent, Logger, LogLevel, formatEvent
+from twisted.logger import ILogObserver, LogEvent, LogLevel, formatEvent
 from twisted.python.failure import Failure
 from zope.interface import implementer  # type: ignore[import-untyped]
 
@@ -21,11 +21,6 @@ BURST: Final = 10
 WINDOW_S: Final = 10.0
 
 LEVELS: Final = ("debug", "info", "warn", "error", "critical")
-
-
-def put_off(is_on: bool, log: Logger = Logger()) -> None:  # noqa: B008
-    """Lines take time to make. While clients wait, those that are no warnings can be made later."""
-    log.debug("", puts_off=is_on)
 
 
 class _Repeats:
@@ -55,20 +50,9 @@ class RateLimit:
         self.lowest = LEVELS.index(level)
         self.repeats: dict[object, _Repeats] = {}
         self._next_check = 0.0
-        self._put_off: list[LogEvent] | None = None
 
     def __call__(self, event: LogEvent) -> None:
         """Take one event."""
-        if self._put_off is not None:
-            if _level(event) in ("debug", "info") and "puts_off" not in event and len(self._put_off) < LOG_KEYS_MAX:
-                self._put_off.append(event)
-                return
-            earlier, self._put_off = self._put_off, None
-            for one in earlier:
-                self(one)
-        if "puts_off" in event:
-            self._put_off = [] if event["puts_off"] else None
-            return
         if LEVELS.index(_level(event)) < self.lowest:
             return
         now = self._now()  # not the event's own time: that is a date

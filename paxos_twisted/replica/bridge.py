@@ -3,8 +3,7 @@
     on the disk    snapshot, log of the epoch   ── one write ──>   snapshot, commands up to the seal, empty log
 
 The state stays in memory, and the next snapshot is taken while clients are served. A learner has no snapshot:
-it writes the pieces of one beforehand, and they count only from this write on. Most of the commands are written
-beforehand, too: see `paxos_twisted.replica.spans`.
+it writes the pieces of one beforehand, and they count only from this write on.
 """
 
 from collections.abc import Sequence
@@ -15,8 +14,7 @@ from paxos_twisted.core.engine import DecidedRun, LinkState
 from paxos_twisted.core.records import Bridge, SnapshotTaken
 from paxos_twisted.core.standing import Standing, first_majority
 from paxos_twisted.replica.driver import Driver
-from paxos_twisted.replica.spans import Spans, plain
-from paxos_twisted.types import NO_NODE, NodeId
+from paxos_twisted.types import NO_NODE, NodeId, Slot
 
 CALM_MS = 250
 """The first snapshot of an epoch waits so long: clients wait for the first votes, and these for all writes before."""
@@ -32,16 +30,14 @@ def cross(driver: Driver, standing: Standing, formats: tuple[int, int] | None = 
     base, begins = driver.snapshots.base, driver.state.applied
     if base is None or base >= begins:
         return None
-    spans = driver.preparation.behind(base)
-    if (runs := driver.tail.since(spans.last)) is None:
+    if (runs := driver.tail.since(base)) is None:
         return None
-    return _write(driver, spans, runs, msgspec.structs.replace(standing, begins=begins), formats)
+    return _write(driver, base, runs, msgspec.structs.replace(standing, begins=begins), formats)
 
 
 def cross_as_learner(
     driver: Driver,
     taken: SnapshotTaken,
-    spans: Spans,
     runs: Sequence[DecidedRun],
     standing: Standing,
     formats: tuple[int, int],
@@ -49,23 +45,22 @@ def cross_as_learner(
     """The same for a driver that has written the pieces of `taken`, and has no other snapshot. `standing` says where
     the epoch begins. Until this write a restart finds an empty data directory: so the state can found no cluster."""
     driver.writes.add(taken)
-    return _write(driver, spans, runs, standing, formats)
+    return _write(driver, taken.slot, runs, standing, formats)
 
 
 def _write(
-    driver: Driver, spans: Spans, runs: Sequence[DecidedRun], standing: Standing, formats: tuple[int, int] | None
+    driver: Driver, base: Slot, runs: Sequence[DecidedRun], standing: Standing, formats: tuple[int, int] | None
 ) -> Standing:
     standing = msgspec.structs.replace(standing, place=standing.place or driver.participation.place)
-    driver.writes.add(Bridge(spans.slot, plain(runs), standing, formats, tuple(spans.sums)))
+    driver.writes.add(Bridge(base, tuple((run.slot, run.count, run.body) for run in runs), standing, formats))
     driver.writes.submit((), 0)
     return standing
 
 
-def arrive(driver: Driver, before: Standing, leader: NodeId, now_ms: int, apart_ms: int = 0) -> None:
+def arrive(driver: Driver, before: Standing, leader: NodeId, now_ms: int) -> None:
     """Let the first driver of an epoch begin at once. Only the `first_majority` is waited for.
-    `leader`: whom the seal names, if this process has applied it; else NO_NODE. `apart_ms`: between the first
-    snapshots of the members."""
-    driver.snapshots.put_off(now_ms + CALM_MS + apart_ms * sum(node < driver.node for node in driver.addresses))
+    `leader`: whom the seal names, if this process has applied it; else NO_NODE."""
+    driver.snapshots.put_off(now_ms + CALM_MS)
     participation = driver.participation
     if not participation.takes_part:
         return

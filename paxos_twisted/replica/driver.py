@@ -34,11 +34,13 @@ from paxos_twisted.replica.reads import Asked, Reads
 from paxos_twisted.replica.reception import Reception
 from paxos_twisted.replica.reports import Reports
 from paxos_twisted.replica.snapshots import Snapshots
-from paxos_twisted.replica.spans import Preparation
 from paxos_twisted.replica.tail import Tail
 from paxos_twisted.replica.world import Clients, Disk, Feeds, Meter, Network, Shell
 from paxos_twisted.replica.writes import Writes
 from paxos_twisted.types import NO_NODE, NO_SLOT, NodeId, Slot
+
+PREPARE_TTL_MS = 10_000
+"""Time after the last request at which the preparation for a membership change expires."""
 
 TICK_MS = 20
 """Time between two calls of `on_tick`."""
@@ -159,7 +161,8 @@ class Driver:
             clock=clock,
             limits=limits,
         )
-        self.preparation = Preparation(self)
+        self._prepare_slot = NO_SLOT  # Last applied slot when the current preparation started.
+        self._prepare_until_ms = 0
         self.disk_state = DiskState.GOOD
         self._held: deque[tuple[int, tuple[NodeId, ...], Any]] = deque()  # messages that wait for an engine write
         self._meter = meter
@@ -254,7 +257,6 @@ class Driver:
         may_grow = self.reports.may_grow
         self.snapshots.is_short = self.disk_state is not DiskState.FULL and not (self.reports.has_room and may_grow)
         self.snapshots.on_tick(now_ms, is_disk_full=self.disk_state is DiskState.FULL)
-        self.preparation.on_tick()
         is_outrun = self.snapshots.slows_clients or self.tail.learners.are_outrun
         if is_outrun or (not may_grow and self.snapshots.is_awaited):
             self._on_slow_down(slow_down := SlowDown(self.node))
@@ -352,6 +354,25 @@ class Driver:
             then(picture)
 
         self.backlog.once_applied(take)
+
+    def prepare_transition(self) -> bool:
+        """Request a snapshot if the epoch transition record would otherwise be large.
+
+        Returns:
+            False if the caller should poll again before changing the membership. The caller waits for at most one
+            new snapshot, so that heavy write load cannot postpone the change indefinitely.
+        """
+        if self.now_ms >= self._prepare_until_ms:
+            self._prepare_slot = self.state.applied
+        self._prepare_until_ms = self.now_ms + PREPARE_TTL_MS
+        base, newest = self.snapshots.base, self.snapshots.newest
+        if base is not None and self.tail.fits_since(base, self.limits.window_bytes):
+            return True
+        if not self.snapshots.is_in_progress:
+            self.snapshots.take_soon()
+        has_space = self.disk_state is DiskState.GOOD and self.reports.has_room
+        is_unchanged = self.state.applied == (NO_SLOT if newest is None else newest.slot)
+        return is_unchanged or not has_space or (base is not None and base >= self._prepare_slot)
 
     def seal(self, seats: tuple[Seat, ...], format_no: int = NEWEST, then: Callable[[], None] = _nothing) -> None:
         """Propose that the state goes to other members, or goes on in another format. The seal goes with the next

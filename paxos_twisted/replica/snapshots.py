@@ -85,8 +85,6 @@ class Snapshots:
         """Commands of this node's clients since then. The driver counts them, too."""
         self.is_short = False
         """This disk is nearly full, or those of a majority are; but it still writes. The driver says so."""
-        self.is_spanned = False
-        """The members change soon, so the next snapshot may wait longer. `Preparation` says so."""
         self._node = node
         self._engine = engine
         self._own_part = own_part
@@ -170,9 +168,9 @@ class Snapshots:
         self._not_before_ms = until_ms
 
     @property
-    def making(self) -> Slot | None:
-        """Slot of the one whose pieces are being written."""
-        return None if self._picture is None else self._picture.slot
+    def is_in_progress(self) -> bool:
+        """Whether a local snapshot is being serialized."""
+        return self._picture is not None
 
     @property
     def next_bytes(self) -> int:
@@ -225,8 +223,6 @@ class Snapshots:
             return False  # with a newer one they would have to start again; unless this one is no good to them
         if self.is_short and self.log_bytes >= SHORT_LOG_BYTES:
             return True
-        if self.is_spanned and not self._is_wanted:
-            return self.log_bytes >= self._limits.log_kept_bytes + self._newest_bytes
         return self._is_wanted or slots >= self._after or self.log_bytes >= self._limits.log_kept_bytes // 2
 
     def _begin(self, part: bytes) -> None:

@@ -104,13 +104,14 @@ class Tail:
         """The last slot of which it knows."""
         return _end(self._runs[-1]) if self._runs else self._after
 
-    def has_all_behind(self, slot: Slot) -> bool:
-        """Whether all runs behind a slot are still here."""
-        return slot >= self._after
+    def fits_since(self, slot: Slot, bytes_max: int) -> bool:
+        """Return whether all runs after `slot` are retained and occupy at most `bytes_max` bytes."""
+        runs = self.since(slot)
+        return runs is not None and sum(len(run.body) + RUN_BYTES for run in runs) <= bytes_max
 
     def since(self, slot: Slot) -> list[DecidedRun] | None:
-        """These runs; None: they are not."""
-        if not self.has_all_behind(slot):
+        """Return the runs after `slot`, or None if some of them have been discarded."""
+        if slot < self._after:
             return None
         return [run for _, run in self._runs[bisect_right(self._runs, slot, key=_end) :]]
 

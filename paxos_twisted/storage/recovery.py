@@ -14,11 +14,10 @@ The rule: never forget a promise or a vote, never invent one. [Protocol-Aware Re
 
 from collections.abc import Iterable
 from typing import NamedTuple
-from zlib import crc32
 
 import msgspec
 
-from paxos_twisted.core.records import Bridge, Entered, Header, LogRecord, SnapshotTaken, is_about_views, span_index
+from paxos_twisted.core.records import Bridge, Entered, Header, LogRecord, SnapshotTaken, is_about_views
 from paxos_twisted.core.replicated import ReplicatedState, SnapshotError, digest_of, replay
 from paxos_twisted.core.standing import Standing
 from paxos_twisted.limits import LIMITS, Limits
@@ -153,7 +152,7 @@ def recover(stored: Stored, seal: Seal, limits: Limits = LIMITS) -> Recovered:
     bridge = None
     if last.snapshot < standing.begins and not sentence:
         try:
-            bridge = _with_spans(seal.unseal_bridge(stored.bridge or b""), found)
+            bridge = seal.unseal_bridge(stored.bridge or b"")
         except RotError as error:
             snapshot, pieces = None, []
             sentence = f"what leads from the snapshot to this epoch {error}: a peer has to send a snapshot"
@@ -270,17 +269,6 @@ class _Log:
                 f"record {seq} and the copy of its header in {where} disagree: one of them is an old one, and what the "
                 f"node promised or voted there is unknown"
             )
-
-
-def _with_spans(bridge: Bridge, found: dict[int, StoredPiece]) -> Bridge:
-    """The same with all its runs. `found`: the pieces of its snapshot, by index."""
-    runs: list[tuple[Slot, int, bytes]] = []
-    for number, crc in enumerate(bridge.spans):
-        piece = found.get(span_index(number))
-        if piece is None or crc32(piece.data) != crc:
-            raise RotError(f"has lost its span {number}")
-        runs += msgspec.msgpack.decode(piece.data, type=list[tuple[Slot, int, bytes]])
-    return msgspec.structs.replace(bridge, runs=(*runs, *bridge.runs), spans=())
 
 
 def _read_snapshot(

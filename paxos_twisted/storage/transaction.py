@@ -14,7 +14,6 @@ from paxos_twisted.core.records import (
     SnapshotTaken,
     Truncated,
     size_of_values,
-    span_index,
 )
 from paxos_twisted.core.standing import Standing
 from paxos_twisted.storage.recovery import Recovered
@@ -151,7 +150,7 @@ class Planner:
         return transaction
 
     def _add_piece(self, transaction: Transaction, piece: SnapshotPiece) -> None:
-        if piece.slot < self._lowest and not (piece.index <= span_index(0) and piece.slot == self.snapshot):
+        if piece.slot < self._lowest:
             return
         if not piece.index:  # one is in the making at a time: with its first piece the one before is given up
             self._delete([slot for slot in self._pieces if slot not in (piece.slot, self.snapshot)])
@@ -176,7 +175,6 @@ class Planner:
     def _cross(self, transaction: Transaction, bridge: Bridge, seq: int) -> None:
         self._lowest = self._begins = bridge.standing.begins
         assert bridge.snapshot == self.snapshot < self._begins, f"no bridge from snapshot {self.snapshot}"
-        assert self._pieces.get(self.snapshot, set()) >= set(map(span_index, range(len(bridge.spans)))), "a span lacks"
         if bridge.formats is not None:
             self.seal = Seal(*self.seal.about[1:], bridge.formats[1])
             transaction.about = seal_about(self.seal.about)

@@ -309,7 +309,7 @@ def learn(config: Config, pages: Pages, meanwhile: Callable[[], object] = lambda
     learner = Learner(NodeId(4), config.shared, lambda seats: {ONE: pages})
     learner.begin([pages.status()], "a new disk")
     meanwhile()
-    learner.follow("a new disk", waits=False)
+    learner.follow("a new disk")
     assert learner.status.is_caught_up, learner.status
     assert learner._state is not None
     return int(learner._state.application.apply(BankOp(BALANCE, ACCOUNT), 0).balance)

@@ -227,7 +227,6 @@ def pages() -> Door:
         assert not node.failure
         reactor.iterate(0.005)
     node.parts.driver.seal = lambda seats, *_: (encode(seats), config.with_seats(1, seats).nodes[0])
-    node.parts.links.early.connect = lambda *_: None
     let_in(node.parts.clients.users, "all")
 
     def take(data: bytes) -> None:

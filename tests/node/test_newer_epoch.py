@@ -4,22 +4,20 @@ from math import inf
 from typing import Any
 from unittest.mock import MagicMock
 
-import msgspec
 import pytest
 
-from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp
+from paxos_twisted.apps.bank.state_machine import Bank
 from paxos_twisted.config.config import make_config, parse
-from paxos_twisted.core.command import Command
 from paxos_twisted.core.engine import DecidedRun
-from paxos_twisted.core.replicated import ReplicatedState, replay
-from paxos_twisted.core.standing import Standing
+from paxos_twisted.core.replicated import ReplicatedState
+from paxos_twisted.core.standing import Standing, first_majority
 from paxos_twisted.limits import Limits
 from paxos_twisted.node import epochs
-from paxos_twisted.node.learner import Learner
+from paxos_twisted.node.learner import ROOM, Draft, Learner
 from paxos_twisted.observe.node_api import TIMEOUT_S, MemberStatus, NodeApi, NodeStatus, NodeUnreachable
 from paxos_twisted.replica.tail import Place
 from paxos_twisted.storage.archive import Passage
-from paxos_twisted.types import NO_SLOT, ClientId, NodeId, Slot
+from paxos_twisted.types import NO_SLOT, NodeId, Slot
 
 MEMBERS = [MemberStatus(node, f"db{node}:7101", "", f"disk {node}") for node in (1, 2, 3)]
 
@@ -99,7 +97,7 @@ def waits_of_a_learner(monkeypatch: pytest.MonkeyPatch, *needs_s: float) -> tupl
     learner._state = MagicMock(seal=None)
     learner._sources = [NodeApi(NodeId(node), None, epochs.PATIENCE_S) for node in range(len(needs_s))]
     while learner.has_state and not learner.status.is_caught_up:
-        learner.follow("disk 4", waits=False)
+        learner.follow("disk 4")
     return learner, waits
 
 
@@ -118,25 +116,10 @@ def test_a_learner_waits_longer_only_if_nobody_answers(
     assert (learner.status.is_caught_up, waited) == (is_caught_up, waits)
 
 
-def test_a_learner_follows_no_faster_than_it_writes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else its bridge would have all that clients wrote meanwhile."""
-    limits = Limits(piece_bytes=50, window_bytes=500)
-    body = msgspec.msgpack.encode(Command(ClientId(7), 0, 1, 1, BankOp(DEPOSIT, 1, 10)))
-
-    def passage_behind(api: NodeApi, place: Place, *_: object, **__: object) -> Passage:
-        slot = Slot(place[1] + 1)
-        return Passage(*place, 0, [(0, DecidedRun(slot, 1, body))], slot == 1000, None)
-
-    monkeypatch.setattr("paxos_twisted.node.learner.passage_behind", passage_behind)
-    learner = Learner(NodeId(4), MagicMock(), MagicMock(), limits)
-    learner._state, learner._sources = ReplicatedState(Bank(), 10**6), [NodeApi(NodeId(1), None, 1)]
-    replay(learner._state, Slot(0), 1, body)
-    learner._place, learner.wants_snapshot = ("", Slot(0)), True
-    while not learner.status.is_caught_up:
-        learner.next_pieces()
-        learner.follow("disk 4", waits=False)
-        assert learner.draft is not None
-        assert len(learner.draft.runs) * len(body) < limits.window_bytes + len(body)
+def test_learner_transition_record_is_bounded() -> None:
+    draft = Draft(ReplicatedState(Bank(), 10**6), Limits(log_kept_bytes=10_000))
+    accepted = [draft.add(DecidedRun(Slot(slot), 1, bytes(10_000))) for slot in range(ROOM)]
+    assert accepted == [True] * (ROOM - 1) + [False]
 
 
 def test_a_frozen_node_delays_the_search_for_a_source_only_a_little(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -157,4 +140,4 @@ def test_a_frozen_node_delays_the_search_for_a_source_only_a_little(monkeypatch:
     ],
 )
 def test_an_epoch_begins_with_as_few_learners_as_it_can(before: dict[int, str], first: list[int]) -> None:
-    assert epochs.first_majority(list(before.items()), ahead(1, 20).seats) == first  # type: ignore[arg-type]
+    assert first_majority(list(before.items()), ahead(1, 20).seats) == first  # type: ignore[arg-type]

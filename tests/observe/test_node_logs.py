@@ -13,7 +13,7 @@ from twisted.logger import Logger, LogPublisher
 from twisted.python.failure import Failure
 
 from paxos_twisted.limits import LOG_KEYS_MAX, LOG_TEXT_CHARACTERS_MAX
-from paxos_twisted.observe.logs import BURST, LEVELS, WINDOW_S, Lines, RateLimit, observer, put_off
+from paxos_twisted.observe.logs import BURST, LEVELS, WINDOW_S, Lines, RateLimit, observer
 
 START = 1_800_000_000.0  # 2027-01-15T08:00:00Z
 
@@ -166,24 +166,6 @@ def test_messages_that_are_all_different_take_bounded_memory() -> None:
     assert isinstance(limit, RateLimit)
     assert len(limit.repeats) == LOG_KEYS_MAX
     assert len(log.lines()) == LOG_KEYS_MAX + 500
-
-
-@pytest.mark.parametrize(
-    "end",
-    [
-        pytest.param(lambda log: put_off(False, log), id="clients are served again"),
-        pytest.param(lambda log: log.warn("second"), id="a warning"),
-        pytest.param(lambda log: [log.debug("more") for _ in range(LOG_KEYS_MAX)], id="too many"),
-    ],
-)
-def test_lines_that_were_put_off_keep_their_time_and_order(end: Callable[[Logger], object]) -> None:
-    log = Log(node=None)
-    put_off(True, log.log)
-    log.log.info("first")
-    assert not log.lines()
-    log.now = 1.0
-    end(log.log)
-    assert log.lines()[0] == "2027-01-15T08:00:00.000Z info  first"
 
 
 def test_log_without_a_node_names_none() -> None:

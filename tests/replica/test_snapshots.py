@@ -18,8 +18,7 @@ from paxos_twisted.core.transfer import SnapshotRequest
 from paxos_twisted.limits import LIMITS, SNAPSHOT_ROOM_BYTES, Limits
 from paxos_twisted.replica import snapshots as snapshots_module
 from paxos_twisted.replica.bridge import cross
-from paxos_twisted.replica.driver import TICK_MS, Driver
-from paxos_twisted.replica.spans import PREPARED_MS
+from paxos_twisted.replica.driver import PREPARE_TTL_MS, TICK_MS, Driver
 from paxos_twisted.types import ClientId, NodeId, Slot
 
 VALUE = b"v" * 60_000
@@ -127,26 +126,26 @@ def work(node: Node, ticks: int) -> None:
         node.confirm()
 
 
-@pytest.mark.parametrize(("log_kept_bytes", "count"), [(LIMITS.log_kept_bytes, 1), (len(VALUE), 3)])
-def test_a_prepared_node_has_little_left_to_write_however_much_clients_have_written(
-    monkeypatch: pytest.MonkeyPatch, log_kept_bytes: int, count: int
-) -> None:
-    monkeypatch.setattr("paxos_twisted.replica.tail.TAIL_BYTES_MAX", 10 * len(VALUE))
-    node = Node(keys=40, snapshot_every=30, limits=Limits(log_kept_bytes=log_kept_bytes))
-    assert not node.driver.preparation.renew()
-    work(node, 100)
-    assert node.driver.preparation.renew()
-    assert sum(isinstance(record, SnapshotTaken) for record in node.records) == count
+@pytest.mark.parametrize("retained_commands", [10, 100])
+def test_preparation_shortens_transition_record(monkeypatch: pytest.MonkeyPatch, retained_commands: int) -> None:
+    monkeypatch.setattr("paxos_twisted.replica.tail.TAIL_BYTES_MAX", retained_commands * len(VALUE))
+    node = Node(keys=40, limits=Limits(window_bytes=5 * len(VALUE)))
+    work(node, 20)
+    assert not node.driver.prepare_transition()
+    for _ in range(100):
+        node.driver.prepare_transition()
+        node.tick()
+        node.confirm()
+    work(node, 3)
+    assert node.driver.prepare_transition()
+    assert sum(isinstance(record, SnapshotTaken) for record in node.records) == 1
+    node.records.clear()
     assert cross(node.driver, Standing(epoch=1)) is not None
     bridge = node.records[-1]
     assert isinstance(bridge, Bridge)
-    assert len(bridge.runs) <= 2
-    spans = [
-        one for one in node.records if type(one) is SnapshotPiece and one.slot == bridge.snapshot and one.index < 0
-    ]
-    runs = [*(run for span in spans for run in msgspec.msgpack.decode(span.data)), *bridge.runs]
-    assert [slot for slot, _, _ in runs] == list(range(bridge.snapshot + 1, node.driver.state.applied + 1))
-    assert len(spans) == len(bridge.spans) > 0
+    assert not node.pieces
+    assert len(bridge.runs) == 3
+    assert [slot for slot, _, _ in bridge.runs] == list(range(bridge.snapshot + 1, node.driver.state.applied + 1))
 
 
 def test_a_recent_snapshot_is_enough() -> None:
@@ -154,30 +153,20 @@ def test_a_recent_snapshot_is_enough() -> None:
     node.driver.snapshots.take_soon()
     work(node, 10)
     node.records.clear()
-    assert node.driver.preparation.renew()
+    assert node.driver.prepare_transition()
     work(node, 10)
     assert not node.is_taken
 
 
-def test_spans_end_when_nobody_orders_the_change() -> None:
-    node = Node(keys=1)
-    node.driver.preparation.renew()
-    work(node, 10)
-    node.now_ms += PREPARED_MS
-    node.records.clear()
-    work(node, 10)
-    assert not node.pieces
-
-
-def test_a_disk_that_stalls_is_not_given_ever_more_spans() -> None:
-    node = Node(keys=1, limits=Limits(window_bytes=5 * len(VALUE)))
-    node.driver.snapshots.take_soon()
-    work(node, 15)
-    node.records.clear()
-    node.driver.preparation.renew()
-    for _ in range(10):
-        node.tick()
-    assert 0 < sum(node.pieces) < 7 * len(VALUE)
+def test_preparation_waits_for_only_one_snapshot_under_load() -> None:
+    node = Node(keys=40, limits=Limits(window_bytes=5 * len(VALUE)))
+    work(node, 20)
+    assert not node.driver.prepare_transition()
+    work(node, 100)
+    assert node.driver.prepare_transition()
+    node.now_ms += PREPARE_TTL_MS
+    node.tick()
+    assert not node.driver.prepare_transition(), "a later change needs a new snapshot"
 
 
 def test_nodes_that_apply_the_same_take_their_snapshots_one_after_the_other() -> None:

@@ -14,13 +14,10 @@ from stores import PIECES as ROWS
 
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp, BankResult
 from paxos_twisted.core.command import Command, Seal, Seat
-from paxos_twisted.core.engine import DecidedRun
 from paxos_twisted.core.records import Bridge, Promised, SnapshotTaken
 from paxos_twisted.core.replicated import ReplicatedState, digest_of
 from paxos_twisted.core.standing import Standing, standing_in
 from paxos_twisted.formats import NEWEST, OLDEST
-from paxos_twisted.limits import Limits
-from paxos_twisted.replica.spans import Spans
 from paxos_twisted.storage import database, directory
 from paxos_twisted.storage.directory import FirstState, create, enter_epoch, place_of, standing_of
 from paxos_twisted.storage.sqlite_store import SqliteStore
@@ -140,24 +137,11 @@ def test_the_first_snapshot_of_the_epoch_replaces_the_bridge(tmp_path: Path) -> 
     assert (found.newest, found.bridge, found.findings) == (taken(19), None, [])
 
 
-@pytest.mark.parametrize(
-    "damage", ["", "DELETE FROM pieces WHERE idx = -2", "UPDATE pieces SET data = x'90' WHERE idx < 0"]
-)
-def test_a_bridge_needs_all_its_spans(tmp_path: Path, damage: str) -> None:
-    spans, runs = Spans(Slot(9), Limits(piece_bytes=1)), [DecidedRun(Slot(slot), 1, b"x") for slot in (10, 11, 12)]
-    early, late, _ = (spans.take(runs) for _ in range(3))
-    assert early and late
-    *pieces, whole = snapshot(9)
-    store = new_store(tmp_path)
-    store.write(early, *pieces, whole)
-    store.write(late, msgspec.structs.replace(BRIDGE, spans=tuple(spans.sums[:2])))
-    store.close()
-    with closing(sqlite3.connect(tmp_path / directory.DATABASE, isolation_level=None)) as connection:
-        connection.execute(damage)
-    found = recovered_from(tmp_path)
-    assert (found.bridge and found.bridge.runs, found.snapshot_lost) == (
-        (None, 19) if damage else (((10, 1, b"x"), (11, 1, b"x"), *BRIDGE.runs), None)
-    )
+def test_transition_record_with_extra_fields_is_rejected() -> None:
+    """Earlier builds appended references to more commands. Ignoring them would lose those commands."""
+    fields = msgspec.msgpack.decode(msgspec.msgpack.encode(BRIDGE))
+    with pytest.raises(msgspec.ValidationError):
+        msgspec.msgpack.decode(msgspec.msgpack.encode([*fields, [123]]), type=Bridge)
 
 
 @pytest.mark.parametrize("is_tidy", [False, True])
@@ -192,10 +176,6 @@ def test_a_node_starts_on_a_full_disk_that_still_has_the_old_log(tmp_path: Path)
     store = Store(tmp_path, connection=Full)
     assert store.open().records == []
     store.close()
-
-
-def test_no_span_is_written_without_a_snapshot() -> None:
-    assert Spans(NO_SLOT, Limits(piece_bytes=1)).take([DecidedRun(Slot(0), 1, b"x")]) is None
 
 
 def test_what_a_learner_has_written_counts_only_with_its_bridge(tmp_path: Path) -> None:

@@ -163,7 +163,7 @@ class SimEpochs:
             learner.look()
             return False
         before, identity = driver.participation.standing, driver.participation.identity
-        if (ended := learner.follow(identity, waits=False)) is None:
+        if (ended := learner.follow(identity)) is None:
             learner.wants_snapshot = learner.draft is None and self._rng.random() < 0.5  # the operator orders it
             if pieces := learner.next_pieces():
                 driver.writes.add(*pieces)
@@ -181,7 +181,7 @@ class SimEpochs:
         self._machine.driver = None
         standing = msgspec.structs.replace(driver.participation.go_on(standing), begins=state.applied)
         formats = draft.format, state.application.format
-        cross_as_learner(driver, draft.taken, draft.spans, draft.runs, standing, formats)
+        cross_as_learner(driver, draft.taken, draft.runs, standing, formats)
         enter = partial(self._enter_epoch, before, standing, None, leader=seal.leader)
         self._crossing = driver.writes.last_no, self._if_alive(enter)
         return True

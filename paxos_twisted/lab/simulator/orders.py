@@ -21,9 +21,9 @@ class Operator:
         self._cluster = cluster
 
     def prepare(self) -> None:
-        """As `paxosctl members` does first: the members write most of their bridges."""
+        """Ask every node for a recent snapshot, as `paxosctl members` does before a change."""
         for machine in self._cluster.nodes.values():
-            machine.ask(lambda driver: driver.preparation.renew())
+            machine.ask(lambda driver: driver.prepare_transition())
 
     def set_members(self, members: Sequence[NodeId], format_no: int = 0) -> None:
         """As `paxosctl members set`: let the data directories be members that these nodes have now; with a format, as
