@@ -250,5 +250,5 @@ def passage_behind(api: NodeApi, place: Place, learner: NodeId = NO_NODE) -> Pas
         NodeError, PassageError: it does not tell.
     """
     log_name, slot = place
-    with api.long_order("archive", {"log": log_name, "slot": slot, "learner": learner}) as answer:
+    with api.long_order("archive", {"log": log_name, "slot": slot, "learner": learner, "wait": False}) as answer:
         return open_passage(answer.read())

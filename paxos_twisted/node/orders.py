@@ -166,6 +166,7 @@ class Orders:
         log_name, slot = order.pop("log", None), order.pop("slot", None)
         if not isinstance(log_name, str) or type(slot) is not int:
             raise ValueError("this order takes log and slot")
+        order.pop("wait", None)  # Ignored, but still part of the 0.2.0 request format.
         learner = _learner_of(order)
         driver = self._running(order).driver
         behind = driver.tail.behind(log_name, Slot(slot), learner)

@@ -228,10 +228,10 @@ class Shell:
         self.on_flush: Callable[[], None] = lambda: None
         self.listener = Listener(self.connections, self.links, self.clients)
 
-    def links_of(self, local: LocalNode, port: int = 7100) -> PeerLinks:
+    def links_of(self, local: LocalNode) -> PeerLinks:
         return PeerLinks(
             local=local,
-            addresses={node: Address("127.0.0.1", port + node) for node in local.members if node != ME},
+            addresses={node: Address("127.0.0.1", 7100 + node) for node in local.members if node != ME},
             message_type=MESSAGES,
             sockets=self.sockets,  # type: ignore[arg-type]
             connections=self.connections,

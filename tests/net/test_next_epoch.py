@@ -52,7 +52,7 @@ def test_messages_do_not_cross_epochs() -> None:
     shell, _, inbound = started()
     shell.links.stop()
     assert shell.accept_peer(TWO).is_aborted
-    shell.links = shell.listener.peers = shell.links_of(local_node(epoch=1), 7100)
+    shell.links = shell.listener.peers = shell.links_of(local_node(epoch=1))
     inbound.say(encode(heartbeat(stamp=1)))
     assert rejection(shell.accept_peer(TWO)) == rejection(shell.accept_peer(TWO, epoch=2)) == "epoch"
     shell.accept_peer(TWO, epoch=1).say(encode(heartbeat(stamp=2)))
