@@ -9,11 +9,15 @@ ARG PIP_NO_INDEX
 ARG PIP_INDEX_URL
 # .dockerignore limits the context to source files.
 COPY . /src
+ENV PIP_FIND_LINKS=/src/docker/wheels PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1
+# The build backend goes into a temporary directory to keep it out of the final image.
 # Loading the Twisted plugins writes their cache, which the unprivileged user cannot do at run time.
 RUN python3 -m venv /opt/paxos \
- && /opt/paxos/bin/python -m pip install --no-cache-dir --disable-pip-version-check --find-links /src/docker/wheels /src \
+ && /opt/paxos/bin/pip install --no-deps --require-hashes -r /src/requirements/runtime.txt \
+ && /opt/paxos/bin/pip install --no-deps --require-hashes -r /src/requirements/build.txt --target /tmp/backend \
+ && PYTHONPATH=/tmp/backend /opt/paxos/bin/pip install --no-deps --no-build-isolation /src \
  && /opt/paxos/bin/python -c 'import twisted.plugin as p; list(p.getPlugins(p.IPlugin))' \
- && /opt/paxos/bin/python -m pip --disable-pip-version-check uninstall --yes --quiet pip \
+ && /opt/paxos/bin/python -m pip uninstall --yes --quiet pip \
  && install -m 0755 /src/docker/init.py /opt/paxos/bin/paxos-init
 
 FROM ${BASE}

@@ -14,29 +14,36 @@ ROUNDS ?= 1000
 INPUTS ?= 10000000
 BENCH ?=
 ENGINES ?=
+LOCK ?=
 
 VENV := .venv
 BIN := $(VENV)/bin
-# Stamp files: READY provides the package and its runtime dependencies, DEV adds the test tools, and .lab adds Ansible.
+# Stamp files: READY provides the package and its runtime dependencies, and $(VENV)/.NAME adds requirements/NAME.txt.
 READY := $(VENV)/.ready
 DEV := $(VENV)/.dev
 CPUS := $$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 PIP := $(BIN)/python -m pip --disable-pip-version-check --no-input
+INSTALL_LOCKED := $(PIP) install --quiet --no-deps --require-hashes
 # Where this is set, as in many containers, every program compiles its modules anew, and pytest all tests: 10 s a process.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help setup demo test test-long test-lab test-pages unit lint sim mutants golden soak bench alone engines fuzz pictures gallery wheel clean
+.PHONY: help setup lock hooks demo test test-long test-lab test-pages unit lint sim mutants golden soak bench alone engines fuzz pictures gallery wheel clean
 
 help: ## list these commands
 	@echo "make demo   is the place to start: a bank that survives the death of its leader. All commands:"
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-10s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
 
-setup: $(VENV)/.all ## install everything into .venv, including Ansible (other commands install only what they need)
+setup: $(DEV) $(VENV)/.ansible $(VENV)/.lab $(VENV)/.tools ## install everything into .venv, including Ansible (other commands install only what they need)
 	@echo "Ready. The programs are in $(BIN); to call them by their names: source $(BIN)/activate"
 
-# The stamp is written last, so a set-up that was interrupted is done again. Source files are used in place (an editable
-# install); only pyproject.toml can make the environment stale.
-$(READY): pyproject.toml
+lock: $(VENV)/.tools ## regenerate requirements/*.txt from pyproject.toml (to upgrade: make lock LOCK=--upgrade)
+	@PATH="$(abspath $(BIN)):$$PATH" requirements/lock.sh $(LOCK)
+
+hooks: $(DEV) $(VENV)/.tools ## install the Git pre-commit hook
+	@$(BIN)/pre-commit install
+
+# The stamp is written last, so an interrupted setup is repeated. The install is editable, so source changes need none.
+$(READY): pyproject.toml requirements/runtime.txt requirements/build.txt
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
 	  || { echo "Python 3.11 or newer is needed, and $(PYTHON) is not that. Name one: make PYTHON=python3.12 $(MAKECMDGOALS)" >&2; exit 1; }
 	@if ! $(PYTHON) -c 'import venv, ensurepip' 2>/dev/null; then \
@@ -51,23 +58,14 @@ $(READY): pyproject.toml
 	fi
 	@echo "Setting up $(VENV) (first run only) ..."
 	@$(BIN)/python -m pip --version >/dev/null 2>&1 || $(PYTHON) -m venv --clear $(VENV)
-	@$(PIP) install --quiet --upgrade 'pip>=25.1'
-	@$(PIP) install --quiet --editable '.'
+	@$(INSTALL_LOCKED) -r requirements/runtime.txt -r requirements/build.txt
+	@$(PIP) install --quiet --no-deps --no-build-isolation --editable .
 	@$(BIN)/python -m compileall -q paxos_twisted client # also for programs that are not started by make
 	@touch $@
 
-$(DEV): $(READY)
-	@echo "Installing the development tools ..."
-	@$(PIP) install --quiet --group dev
-	@touch $@
-
-$(VENV)/.lab: $(READY)
-	@echo "Installing Ansible ..."
-	@$(PIP) install --quiet --editable '.[ansible]'
-	@touch $@
-
-$(VENV)/.all: $(DEV) $(VENV)/.lab
-	@$(PIP) install --quiet --group lab
+$(addprefix $(VENV)/.,dev tools ansible lab docs bench): $(VENV)/.%: requirements/%.txt $(READY)
+	@echo "Installing $< ..."
+	@$(INSTALL_LOCKED) -r $<
 	@touch $@
 
 demo: $(READY) ## three nodes, a client, and the leader killed in the middle: watch what happens (10 seconds)
@@ -77,7 +75,7 @@ demo: $(READY) ## three nodes, a client, and the leader killed in the middle: wa
 LAB_INVENTORY := $(CURDIR)/ansible/inventories/virtual
 PAXOSLAB := $$([ "$$(id -u)" = 0 ] || echo sudo) $(BIN)/python ansible/paxoslab $${PAXOSLAB_SUBNET:+--subnet $$PAXOSLAB_SUBNET}
 
-lab: $(VENV)/.lab ## create four virtual hosts and deploy a monitored cluster to them (Linux; uses sudo)
+lab: $(VENV)/.ansible ## create four virtual hosts and deploy a monitored cluster to them (Linux; uses sudo)
 	@$(PAXOSLAB) up --install-packages
 	@PATH="$(CURDIR)/$(BIN):$$PATH" ansible-playbook -i "$(LAB_INVENTORY)" ansible/deploy.yml
 	@echo "To run other playbooks against the lab:"
@@ -97,10 +95,10 @@ test: lint ## lint, types, unit, integration and simulation tests (10 minutes)
 test-long: $(DEV) ## the long tests: all mutants, more seeds, soaks of real processes (4 minutes)
 	@$(PYTEST) -m long
 
-test-lab: $(VENV)/.all ## check the playbooks, and run them on virtual machines if root and packages are there (9 to 12 minutes)
+test-lab: $(DEV) $(VENV)/.ansible $(VENV)/.lab ## check the playbooks, and run them on virtual machines if root and packages are there (9 to 12 minutes)
 	@$(BIN)/pytest -n 2 --dist loadfile --durations 10 tests/playbooks
 
-test-pages: $(VENV)/.all ## type what the pages say about machines, on virtual ones (13 minutes)
+test-pages: $(DEV) $(VENV)/.ansible $(VENV)/.lab ## type what the pages say about machines, on virtual ones (13 minutes)
 	@$(BIN)/pytest tests/playbooks/pages_on_machines.py
 
 .PHONY: test-containers
@@ -142,10 +140,6 @@ alone: $(VENV)/.bench ## throughput, round-trip times and CPU per command of our
 engines: $(DEV) ## Multi-Paxos beside EPaxos: conflicts, thrifty sending, five sites on three continents (ENGINES=--quick)
 	@$(BIN)/python -m benchmarks engines $(ENGINES)
 
-$(VENV)/.bench: $(DEV)
-	@$(PIP) install --quiet --group bench
-	@touch $@
-
 # Today's etcd and ZooKeeper, where Go and Maven can get them; else `make bench` takes those of the distribution.
 PINNED := benchmarks/peers/pinned
 $(VENV)/.peers: $(READY) $(wildcard $(PINNED)/*/*)
@@ -159,17 +153,13 @@ $(VENV)/.peers: $(READY) $(wildcard $(PINNED)/*/*)
 fuzz: $(DEV) ## feed hostile bytes to every door of a node (make fuzz INPUTS=100000000)
 	@PYTHONPATH=tests $(BIN)/python tests/net/doors.py $(INPUTS)
 
-pictures: $(VENV)/.docs ## draw the pictures of the client programs anew, from real sessions (1 minute)
+pictures: $(DEV) $(VENV)/.docs ## draw the pictures of the client programs anew, from real sessions (1 minute)
 	@$(BIN)/python docs/pictures.py
 
 gallery: $(READY) ## make docs/gallery.html anew: for each safety rule a film of what happens without it (3 minutes)
 	@$(BIN)/paxossim gallery docs/gallery.html --jobs $(CPUS)
 
-$(VENV)/.docs: $(DEV)
-	@$(PIP) install --quiet --group docs
-	@touch $@
-
-wheel: $(DEV) ## build dist/*.whl
+wheel: $(READY) ## build dist/*.whl
 	@$(PIP) wheel --quiet --no-deps --no-build-isolation --wheel-dir dist .
 	@ls dist/*.whl
 

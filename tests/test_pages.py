@@ -141,6 +141,7 @@ def test_what_a_page_says_works_as_typed(page: Path, python: Path, tmp_path: Pat
     programs.mkdir(parents=True)
     for name in ("Makefile", "pyproject.toml"):
         shutil.copy2(ROOT / name, folder)
+    shutil.copytree(ROOT / "requirements", folder / "requirements")
     for name in (".ready", "bin/activate"):  # `make` has set it all up, and PATH is below
         (folder / ".venv" / name).touch()
     if page == IN_REPOSITORY:

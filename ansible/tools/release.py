@@ -23,8 +23,10 @@ from pathlib import Path
 from typing import Any
 
 REPOSITORY = Path(__file__).resolve().parent.parent.parent
-REQUIREMENTS = REPOSITORY / "ansible" / "node-requirements.txt"
+REQUIREMENTS = REPOSITORY / "requirements" / "runtime.txt"
+BUILD_REQUIREMENTS = REPOSITORY / "requirements" / "build.txt"
 SOURCES = ("pyproject.toml", "README.md", "LICENSE", "paxos_twisted", "client/paxos_twisted_client")
+INSTALL_LOCKED = ("install", "--require-hashes", "--only-binary=:all:", "--no-deps", "--no-compile", "--no-user")
 GLIBC = ("2_17", "2_24", "2_27", "2_28", "2_31", "2_34", "2_35", "2_36")
 """Versions that wheels are built for, up to the one of Debian 12 and Ubuntu 24.04."""
 UNUSED = re.compile(r"site-packages/(.*/tests?|pygments/lexers|twisted/(conch|mail|names|spread|words))/")
@@ -56,8 +58,7 @@ def build(python: str, machine: str, out: Path, source: Path) -> dict[str, Any]:
             return {**known, "archive": str(folder / known["archive"]), "changed": False}
     folder.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="release-", dir=folder) as name:
-        _pip("wheel", "--no-deps", "--wheel-dir", name, source)
-        (ours,) = Path(name).glob("*.whl")
+        ours = _build_wheel(source, Path(name))
         commands = _commands(ours)
         root = Path(name) / "root"
         _install(python, machine, ours, root)
@@ -73,6 +74,15 @@ def build(python: str, machine: str, out: Path, source: Path) -> dict[str, Any]:
     return {**made, "archive": str(archive), "changed": True}
 
 
+def _build_wheel(source: Path, directory: Path) -> Path:
+    """Build the wheel of `source` in `directory`, using the locked build backend."""
+    backend = directory / "backend"
+    _pip(*INSTALL_LOCKED, "--target", backend, "--requirement", BUILD_REQUIREMENTS)
+    _pip("wheel", "--no-deps", "--no-build-isolation", "--wheel-dir", directory, source, PYTHONPATH=str(backend))
+    (wheel,) = directory.glob("*.whl")
+    return wheel
+
+
 def _files(source: Path) -> Iterator[Path]:
     for name in SOURCES:
         path = source / name
@@ -83,7 +93,7 @@ def _files(source: Path) -> Iterator[Path]:
 
 
 def _digest(source: Path) -> str:
-    digest = hashlib.sha256(REQUIREMENTS.read_bytes() + Path(__file__).read_bytes())
+    digest = hashlib.sha256(REQUIREMENTS.read_bytes() + BUILD_REQUIREMENTS.read_bytes() + Path(__file__).read_bytes())
     for file in _files(source):
         if file.name != "dropin.cache":
             content = hashlib.sha256(file.read_bytes()).hexdigest()
@@ -96,12 +106,14 @@ def _install(python: str, machine: str, ours: Path, root: Path) -> None:
     digits = python.replace(".", "")
     platforms = [f"manylinux_{version}_{machine}" for version in GLIBC] + [f"manylinux2014_{machine}"]
     packages = root / "lib" / f"python{python}" / "site-packages"
+    # In hash-checking mode, pip requires a hash for the local wheel too.
+    wheel_url = f"{ours.as_uri()}#sha256={hashlib.sha256(ours.read_bytes()).hexdigest()}"
     _pip(
-        *("install", "--only-binary=:all:", "--no-deps", "--no-compile", "--no-user", "--target", packages),
+        *(*INSTALL_LOCKED, "--target", packages),
         *("--implementation", "cp", "--python-version", python, "--abi", f"cp{digits}", "--abi", "abi3"),
         *("--abi", "none"),
         *(word for platform in platforms for word in ("--platform", platform)),
-        *("--requirement", REQUIREMENTS, ours),
+        *("--requirement", REQUIREMENTS, wheel_url),
     )
     for command in (packages / "bin").rename(root / "bin").iterdir():
         command.write_text(SHEBANG.sub("#!python\n", command.read_text()))  # install.sh names the machine's
@@ -155,9 +167,9 @@ def _pack(root: Path, archive: Path) -> None:
     unfinished.replace(archive)
 
 
-def _pip(*words: str | Path) -> None:
+def _pip(*words: str | Path, **environment: str) -> None:
     command = [sys.executable, "-m", "pip", "--disable-pip-version-check", "--no-input", *map(str, words)]
-    done = subprocess.run(command, cwd="/", capture_output=True, text=True, check=False)
+    done = subprocess.run(command, cwd="/", env=os.environ | environment, capture_output=True, text=True, check=False)
     if done.returncode:
         if "No module named pip" in done.stderr:
             raise BuildError(f"{sys.executable} has no pip, which builds the wheels; type: apt-get install python3-pip")

@@ -5,7 +5,6 @@ import shutil
 import subprocess
 import sys
 import time
-import tomllib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -123,8 +122,7 @@ def create_checkout(checkout: Path) -> None:
     for name in subprocess.check_output(["git", "ls-files"], cwd=ROOT, text=True).splitlines():
         (checkout / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / name, checkout / name, follow_symlinks=False)
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
-    requirements = project["project"]["dependencies"] + project["build-system"]["requires"]
+    requirements = ["--no-deps", *(f"--requirement={ROOT}/requirements/{name}.txt" for name in ("runtime", "build"))]
     download = [sys.executable, "-m", "pip", "download", "--quiet", "--python-version=3.11", "--only-binary=:all:"]
     subprocess.run([*download, "--dest", checkout / "docker" / "wheels", *requirements], check=True)
     # Podman ignores default_ulimits for containers that set a limit. Debian has no Grafana package.
