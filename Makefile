@@ -27,11 +27,11 @@ INSTALL_LOCKED := $(PIP) install --quiet --no-deps --require-hashes
 # Where this is set, as in many containers, every program compiles its modules anew, and pytest all tests: 10 s a process.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help setup lock hooks demo test test-long test-lab test-pages unit lint sim mutants golden soak bench alone engines fuzz pictures gallery wheel clean
+.PHONY: help setup lock hooks demo test test-all test-extended test-integration test-lab test-pages lint sim mutants golden soak bench alone engines fuzz pictures gallery wheel clean
 
 help: ## list these commands
 	@echo "make demo   is the place to start: a bank that survives the death of its leader. All commands:"
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-10s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
 
 setup: $(DEV) $(VENV)/.ansible $(VENV)/.lab $(VENV)/.tools ## install everything into .venv, including Ansible (other commands install only what they need)
 	@echo "Ready. The programs are in $(BIN); to call them by their names: source $(BIN)/activate"
@@ -86,17 +86,27 @@ lab: $(VENV)/.ansible ## create four virtual hosts and deploy a monitored cluste
 lab-down: $(READY) ## remove the virtual lab and its data
 	@$(PAXOSLAB) down
 
-# Tests of clusters mostly wait, so there is one worker more than processors. pytest stands last, so that its closing
-# lines end the output: what was skipped and why (-ra), then the counts.
-PYTEST := $(BIN)/pytest -n $$(($(CPUS) + 1)) --dist loadfile --no-loadscope-reorder --durations 10 --ignore tests/playbooks
-test: lint ## lint, types, unit, integration and simulation tests (10 minutes)
-	@$(PYTEST) -m 'not long'
+# Every test belongs to exactly one tier (see CONTRIBUTING.md). With --dist loadfile, a file creates its cluster only once.
+PYTEST := $(BIN)/pytest --quiet --no-loadscope-reorder
+test: lint ## run before every commit: lint, types, unit tests, the simulator and a failover on each engine
+	@$(PYTEST) --tier=quick -n $(CPUS) --dist worksteal
 
-test-long: $(DEV) ## the long tests: all mutants, more seeds, soaks of real processes (4 minutes)
-	@$(PYTEST) -m long
+# The virtual lab and the containers spend much of their time waiting, so other tests run beside them.
+RUN_TOGETHER := --no-print-directory --keep-going --jobs 2 --output-sync=recurse
+test-all: $(DEV) $(VENV)/.ansible $(VENV)/.lab ## make test and all other tiers (needs root and the tools that .ci/run installs)
+	@status=0; for stage in test 'test-lab test-extended test-conda' 'test-integration test-containers'; do \
+	  echo "Running $$stage ($$SECONDS s elapsed) ..."; \
+	  $(MAKE) $(RUN_TOGETHER) $$stage || status=1; \
+	done; exit $$status
 
-test-lab: $(DEV) $(VENV)/.ansible $(VENV)/.lab ## check the playbooks, and run them on virtual machines if root and packages are there (9 to 12 minutes)
-	@$(BIN)/pytest -n 2 --dist loadfile --durations 10 tests/playbooks
+test-extended: $(DEV) $(VENV)/.ansible $(VENV)/.lab ## all mutants, long searches, alert rules and playbook checks
+	@nice $(PYTEST) --tier=extended -n $(CPUS) --dist worksteal --durations 5
+
+test-integration: $(DEV) ## real processes, the documentation's examples, Prometheus and the browser
+	@$(PYTEST) --tier=integration -n $$(($(CPUS) + 1)) --dist loadfile --durations 5
+
+test-lab: $(DEV) $(VENV)/.ansible ## run the playbooks against the virtual lab (needs root)
+	@$(PYTEST) --tier=lab --durations 5
 
 test-pages: $(DEV) $(VENV)/.ansible $(VENV)/.lab ## type what the pages say about machines, on virtual ones (13 minutes)
 	@$(BIN)/pytest tests/playbooks/pages_on_machines.py
@@ -107,12 +117,10 @@ test-containers: $(DEV) ## run the commands in docker/README.md with Podman (nee
 
 .PHONY: test-conda
 test-conda: ## run the demo on conda-forge's Python 3.14, which lacks some Linux calls (needs micromamba)
-	@scratch=$$(mktemp -d); trap 'rm -rf "$$scratch"' EXIT; \
+	@if ! command -v micromamba >/dev/null; then echo "Cannot run test-conda: micromamba is not installed." >&2; [ -z "$${CI:-}" ]; exit; fi; \
+	  scratch=$$(mktemp -d); trap 'rm -rf "$$scratch"' EXIT; \
 	  micromamba create --quiet --yes --prefix "$$scratch/conda" --override-channels --channel conda-forge python=3.14; \
 	  $(MAKE) --no-print-directory demo PYTHON="$$scratch/conda/bin/python" VENV="$$scratch/venv"
-
-unit: $(DEV) ## only the tests that open no port and start no process
-	@$(BIN)/pytest -m 'not integration and not simulation and not lab'
 
 lint: $(DEV) ## style, format and types
 	@$(BIN)/ruff check .

@@ -1,12 +1,13 @@
-"""What holds for every test: those that start processes leave none behind."""
+"""Test tiers (see CONTRIBUTING.md), shared settings, and a check that no test leaks a process."""
 
 import contextlib
 import gc
 import os
+import shutil
 import signal
 import time
 import uuid
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import psutil
@@ -36,8 +37,59 @@ os.environ[MARK] = uuid.uuid4().hex
 os.environ["PAXOS_BASE_PORT"] = str(7900 + 200 * int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")))
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Each file goes to one worker, which makes its cluster once. Long ones come first, so that all end together."""
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--tier", choices=("quick", "extended", "integration", "lab"), help="run only this test tier")
+
+
+def get_tier(item: pytest.Item) -> str:
+    """Return the one tier that a test belongs to."""
+    markers = {marker.name for marker in item.iter_markers()}
+    if "lab" in markers:
+        return "lab"
+    if "integration" in markers and "smoke" not in markers:
+        return "integration"
+    return "extended" if markers & {"long", "requires", "ansible"} else "quick"
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    if item.get_closest_marker("ansible"):
+        pytest.importorskip("ansible.release", reason="requires Ansible; run `make setup`")
+    for marker in item.iter_markers("requires"):
+        missing = [program for program in marker.args if not shutil.which(program)]
+        if marker.kwargs.get("root") and os.geteuid() != 0:
+            missing.append("root privileges")
+        if missing:
+            pytest.skip(f"requires {', '.join(missing)}")
+
+
+def reject_skip(report: pytest.TestReport | pytest.CollectReport, config: pytest.Config) -> None:
+    """Turn a skip into a failure in CI and in the quick tier."""
+    if report.skipped and not hasattr(report, "wasxfail") and (os.environ.get("CI") or config.option.tier == "quick"):
+        report.outcome = "failed"
+        report.longrepr = f"{report.longrepr[2]} (skips are errors in CI and in the quick tier)"
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    report = yield
+    reject_skip(report, item.config)
+    return report
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(
+    collector: pytest.Collector,
+) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    report = yield
+    reject_skip(report, collector.config)
+    return report
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Select the tier, and start the slow files first so that all workers finish at about the same time."""
+    if tier := config.option.tier:
+        config.hook.pytest_deselected(items=[item for item in items if get_tier(item) != tier])
+        items[:] = [item for item in items if get_tier(item) == tier]
     slow = {item.path for item in items if {"integration", "simulation"} & {mark.name for mark in item.iter_markers()}}
     items.sort(key=lambda item: (item.path.name != "test_pages.py", item.path not in slow))
 

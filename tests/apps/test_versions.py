@@ -7,6 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import msgspec
 import pytest
 import recorded
 
@@ -48,9 +49,11 @@ def test_replicas_under_two_versions_of_python_do_not_differ(version: str, expec
     packages = PACKAGES / version
     found = outcomes(program, packages)
     if found is None:
-        command = [sys.executable, "-m", "pip", "install", "--quiet", "--only-binary", ":all:", "--no-deps", "msgspec"]
+        command = [sys.executable, "-m", "pip", "install", "--quiet", "--only-binary", ":all:", "--no-deps"]
         where = ["--python-version", version, "--target", str(packages)]
-        installed = subprocess.run([*command, *where], capture_output=True, text=True, check=False)
+        installed = subprocess.run(
+            [*command, *where, f"msgspec=={msgspec.__version__}"], capture_output=True, text=True, check=False
+        )
         if installed.returncode:
             pytest.skip(f"Python {version} has no msgspec, and it cannot be had: {installed.stderr.strip()[-200:]}")
         found = outcomes(program, packages)

@@ -18,12 +18,14 @@ pytestmark = pytest.mark.integration
 PAIRS = [("multipaxos", "bank"), ("epaxos", "kv"), ("primary-backup", "auction"), ("multipaxos", "chat")]
 
 
+@pytest.mark.smoke
 def test_none_is_left_out() -> None:
     assert {engine for engine, _ in PAIRS} == set(ENGINES)
     assert {application for _, application in PAIRS} == set(WITH_PROGRAM)
 
 
 @pytest.mark.parametrize(("engine", "application"), PAIRS)
+@pytest.mark.smoke
 def test_a_crash_in_the_middle_loses_and_doubles_nothing(engine: str, application: str) -> None:
     kind = "kill replica" if engine in LEADERLESS else "kill leader"
     words = ["--engine", engine, "--application", application, "--kind", kind]

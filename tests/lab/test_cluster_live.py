@@ -16,7 +16,7 @@ from urllib.request import Request, urlopen
 
 import msgspec
 import pytest
-from browser import CHROMIUM, Browser
+from browser import Browser
 from calm import STEADY, at_rest
 from cluster_tools import run, start, succeed
 from rich.console import Console
@@ -181,7 +181,7 @@ def test_pages_of_the_cluster_hear_what_a_node_has_noted_and_others_do_not(clust
     assert "deposit" not in text  # nobody reads there what clients have written
 
 
-@pytest.mark.skipif(CHROMIUM is None, reason="there is no chromium")
+@pytest.mark.requires("chromium")
 def test_the_live_page_goes_on_when_the_leader_dies_that_has_served_it(healed: LocalCluster, tmp_path: Path) -> None:
     leader = healed.leader()
     with Browser(tmp_path) as page:
@@ -212,7 +212,7 @@ def test_the_live_page_goes_on_when_the_leader_dies_that_has_served_it(healed: L
         page.wait("document.querySelector('h1').innerText.startsWith('Nobody leads.')")
 
 
-@pytest.mark.skipif(CHROMIUM is None, reason="there is no chromium")
+@pytest.mark.requires("chromium")
 def test_a_node_is_cut_off_and_mended_on_the_live_page_by_who_has_the_key(healed: LocalCluster, tmp_path: Path) -> None:
     node = next(one for one in healed.members if one != healed.leader())
 
@@ -239,7 +239,7 @@ def test_a_node_is_cut_off_and_mended_on_the_live_page_by_who_has_the_key(healed
     assert "partition" in ctl(healed, "audit")
 
 
-@pytest.mark.skipif(CHROMIUM is None, reason="there is no chromium")
+@pytest.mark.requires("chromium")
 def test_a_transfer_is_done_once_though_its_leader_is_killed_by_a_click(healed: LocalCluster, tmp_path: Path) -> None:
     leader = healed.leader()
     followers = [node for node in healed.members if node != leader]

@@ -53,7 +53,8 @@ def test_a_film_has_the_votes_behind_every_answer(film: str) -> None:
     assert any("leads" in text for text in story[killed:])
 
 
-@pytest.mark.skipif(CHROMIUM is None, reason="there is no chromium")
+@pytest.mark.integration
+@pytest.mark.requires("chromium")
 def test_a_film_plays_in_a_browser(film: str, tmp_path: Path) -> None:
     file = tmp_path / "film.html"
     file.write_text(film, encoding="utf-8")
@@ -65,7 +66,8 @@ def test_a_film_plays_in_a_browser(film: str, tmp_path: Path) -> None:
     assert words.startswith("Nobody leads. Node 3 is down."), words
 
 
-@pytest.mark.skipif(CHROMIUM is None, reason="there is no chromium")
+@pytest.mark.integration
+@pytest.mark.requires("chromium")
 def test_the_keyboard_reaches_the_time_line_and_the_calls(film: str, tmp_path: Path) -> None:
     file = tmp_path / "film.html"
     file.write_text(film, encoding="utf-8")
@@ -94,7 +96,8 @@ def test_the_gallery_tells_each_rule_of_multi_paxos_in_thirty_sentences_and_ends
             assert not re.search(r"=|\(\)", end["text"]), "that is no sentence"
 
 
-@pytest.mark.skipif(CHROMIUM is None, reason="there is no chromium")
+@pytest.mark.integration
+@pytest.mark.requires("chromium")
 def test_a_film_of_the_gallery_goes_from_event_to_event_for_who_wants_no_motion(tmp_path: Path) -> None:
     with Browser(tmp_path) as shown:
         shown.call("Emulation.setEmulatedMedia", features=[{"name": "prefers-reduced-motion", "value": "reduce"}])
@@ -104,7 +107,8 @@ def test_a_film_of_the_gallery_goes_from_event_to_event_for_who_wants_no_motion(
         assert time in shown.run("[page.film.value.file.end, ...page.film.value.file.events.map(one => one.t)]")
 
 
-@pytest.mark.skipif(shutil.which("npm") is None, reason="there is no Node.js")
+@pytest.mark.integration
+@pytest.mark.requires("npm")
 def test_the_player_is_built_from_its_sources(tmp_path: Path) -> None:
     """In a copy, with the packages that the lock file names."""
     copy = shutil.copytree(ROOT / "page", tmp_path / "page", ignore=shutil.ignore_patterns("node_modules"))

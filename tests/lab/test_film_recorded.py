@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from browser import CHROMIUM, Browser
+from browser import Browser
 from msgspec.structs import replace
 
 from paxos_twisted.core.multipaxos.messages import HeartbeatReply, HeartbeatRequest
@@ -14,7 +14,7 @@ from paxos_twisted.observe.kinds import fields_of
 from paxos_twisted.observe.reel import Reel, Reels
 from paxos_twisted.types import NodeId
 
-pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="there is no chromium")
+pytestmark = [pytest.mark.integration, pytest.mark.requires("chromium")]
 
 END = 9000
 HEARTBEAT: Any = ("Heartbeat", "heartbeat", "I am here.", [], False, [])

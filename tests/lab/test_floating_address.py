@@ -259,7 +259,7 @@ def test_a_client_is_served_at_the_same_address_when_the_leader_is_cut_off(machi
     assert held == list(range(1, 61)), "each deposit was made once"
 
 
-@pytest.mark.skipif(shutil.which("keepalived") is None, reason="keepalived is not installed (Debian: keepalived)")
+@pytest.mark.requires("keepalived")
 def test_keepalived_moves_the_address_as_well(network: Machines) -> None:
     script = network.folder / "paxos-leads"
     script.write_text(documented(r"<<'END'\n(#!/bin/sh.*?)END\n"))

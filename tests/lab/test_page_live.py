@@ -6,7 +6,7 @@ from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 import pytest
-from browser import CHROMIUM, Browser
+from browser import Browser
 from cluster_tools import start
 
 pytestmark = pytest.mark.integration
@@ -34,7 +34,7 @@ def test_pages_of_others_and_those_without_the_key_may_not_connect(address: str,
         urlopen(asked, timeout=60)
 
 
-@pytest.mark.skipif(CHROMIUM is None, reason="there is no chromium")
+@pytest.mark.requires("chromium")
 def test_somebody_does_a_lesson_and_wins_a_game(address: str, tmp_path: Path) -> None:
     with Browser(tmp_path) as page:
         page.call(

@@ -14,7 +14,7 @@ from paxos_twisted.check.anatomy.sources import calls_of_history
 from paxos_twisted.check.anatomy.split import NAMES, PHASES
 from paxos_twisted.lab import faults as lab_faults
 from paxos_twisted.lab.faults import Blow
-from paxos_twisted.lab.report import files
+from paxos_twisted.lab.report import files, plots
 from paxos_twisted.lab.report.evidence import Record, cover, depict, dissect, lanes_of
 from paxos_twisted.lab.report.model import DOWN, Answer, Run, Scenario, Span, Strike
 from paxos_twisted.observe.agreement import LEADERLESS
@@ -184,7 +184,6 @@ def test_where_nobody_leads_no_leader_is_spoken_of(tmp_path: Path) -> None:
 
 
 def test_thinning_keeps_the_slowest_answers() -> None:
-    plots = pytest.importorskip("paxos_twisted.lab.report.plots", reason="matplotlib is not installed")
     answers = [Answer(at / 1000, 500.0 if at == 4711 else 1.0 + at % 7 / 10, "1") for at in range(20_000)]
     kept = plots.thinned(answers, 400)
     assert len(kept) <= 410

@@ -1,7 +1,6 @@
 """A cluster with the default settings, and people who do not belong to it."""
 
 import json
-import os
 import shutil
 import socket
 import struct
@@ -135,7 +134,7 @@ def test_pages_need_a_right_and_the_log_has_every_order(cluster: LocalCluster) -
     cluster.until(lambda: '["observe"]: done' in cluster.log(node.id).read_text(), 30, "it is not in the log")
 
 
-@pytest.mark.skipif(shutil.which("prometheus") is None, reason="there is no prometheus")
+@pytest.mark.requires("prometheus")
 def test_prometheus_may_look_until_it_is_removed(cluster: LocalCluster, tmp_path: Path) -> None:
     make_certificates(cluster.config, ["prometheus"])
     with prometheus(tmp_path, {"paxosnode": targets(cluster.config)}, certs=cluster.config.certs) as server:
@@ -262,7 +261,7 @@ def test_new_certificates_for_all_while_the_cluster_runs(cluster: LocalCluster) 
     assert succeed("bankclient", "-c", cluster.config_path, "balance", 17) == "account 17: balance 100\n"
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root sees the packets of others")
+@pytest.mark.requires(root=True)
 def test_whoever_sees_all_packets_reads_nothing(cluster: LocalCluster) -> None:
     ports = {place.port for node in cluster.config.nodes for place in (node.address, node.http)}
     packets: list[bytes] = []

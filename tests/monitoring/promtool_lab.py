@@ -5,13 +5,10 @@ A test changes the series of a healthy cluster, and promtool evaluates the real 
 
 import json
 import os
-import shutil
 import subprocess
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
-
-import pytest
 
 from prometheus.__main__ import FOLDER
 from prometheus.alerts import ALERTS, RUNBOOKS
@@ -164,9 +161,6 @@ def check_values(folder: Path, lab: Lab, second: int, expected: Mapping[str, flo
 
 
 def _promtool(folder: Path, lab: Lab, **tests: list[dict[str, Any]]) -> None:
-    promtool = shutil.which("promtool")
-    if promtool is None:
-        pytest.skip("promtool is not installed (Debian: apt-get install prometheus)")
     series = [{"series": key, "values": written(values)} for key, values in lab.series.items()]
     content = {
         "rule_files": [str(path) for path in sorted(FOLDER.glob("*.yml"))],
@@ -176,5 +170,5 @@ def _promtool(folder: Path, lab: Lab, **tests: list[dict[str, Any]]) -> None:
     file = folder / "test.yml"  # JSON is YAML, and written ten times as fast
     file.write_text(json.dumps(content), encoding="utf-8")
     env = os.environ | {"GOGC": "400"}  # it collects its garbage less often, and takes a fifth less time
-    done = subprocess.run([promtool, "test", "rules", file], env=env, capture_output=True, text=True, check=False)
+    done = subprocess.run(["promtool", "test", "rules", file], env=env, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr

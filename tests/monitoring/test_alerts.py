@@ -310,6 +310,7 @@ SILENT: Sequence[tuple[str, tuple[str, ...], Callable[[Lab], None], Sequence[int
 @pytest.mark.parametrize(
     ("change", "second", "expected"), [case[1:] for case in FIRES], ids=[case[0] for case in FIRES]
 )
+@pytest.mark.requires("promtool")
 def test_fires(tmp_path: Path, change: Callable[[Lab], None], second: int, expected: list[dict[str, Any]]) -> None:
     lab = Lab(second + 1)
     change(lab)
@@ -317,6 +318,7 @@ def test_fires(tmp_path: Path, change: Callable[[Lab], None], second: int, expec
 
 
 @pytest.mark.parametrize(("change", "seconds"), [case[2:] for case in SILENT], ids=[case[0] for case in SILENT])
+@pytest.mark.requires("promtool")
 def test_keeps_quiet(tmp_path: Path, change: Callable[[Lab], None], seconds: Sequence[int]) -> None:
     lab = Lab(max(seconds) + 1)
     change(lab)
@@ -324,6 +326,7 @@ def test_keeps_quiet(tmp_path: Path, change: Callable[[Lab], None], seconds: Seq
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
+@pytest.mark.requires("promtool")
 def test_a_rolling_restart_keeps_quiet(tmp_path: Path, nodes: int) -> None:
     """One node after the other, each down for twelve seconds; leadership moves at every one of them, which is more
     than should happen."""
@@ -338,6 +341,7 @@ def test_a_rolling_restart_keeps_quiet(tmp_path: Path, nodes: int) -> None:
     check_alerts(tmp_path, lab, range(30, lab.seconds, 3), [])
 
 
+@pytest.mark.requires("promtool")
 def test_a_failover_by_crash_keeps_quiet_until_the_node_has_been_away_for_long(tmp_path: Path) -> None:
     lab = Lab(100)
     lab.lead(0, 50)

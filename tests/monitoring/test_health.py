@@ -81,6 +81,7 @@ CASES: list[tuple[str, Callable[[Lab], None], dict[str, float]]] = [
 
 
 @pytest.mark.parametrize(("change", "expected"), [case[1:] for case in CASES], ids=[case[0] for case in CASES])
+@pytest.mark.requires("promtool")
 def test_health(tmp_path: Path, change: Callable[[Lab], None], expected: dict[str, float]) -> None:
     lab = Lab(120)
     change(lab)

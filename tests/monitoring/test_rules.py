@@ -27,10 +27,7 @@ PaxosMetricsMissing PaxosCertificateExpiring PaxosBackupOld PaxosBackupUntried
 
 def run(*command: str) -> str:
     """What a program prints when it succeeds."""
-    program = shutil.which(command[0])
-    if program is None:
-        pytest.skip(f"{command[0]} is not installed (Debian: apt-get install prometheus prometheus-alertmanager)")
-    done = subprocess.run([program, *command[1:]], capture_output=True, text=True, check=False)
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
 
@@ -44,10 +41,12 @@ def test_there_is_no_rule_file_that_nobody_generates() -> None:
     assert set(FOLDER.iterdir()) == {path for path in generated() if path.parent == FOLDER}
 
 
+@pytest.mark.requires("promtool")
 def test_prometheus_accepts_the_rules() -> None:
     assert f"{len(ALERTS)} rules found" in run("promtool", "check", "rules", *map(str, FOLDER.iterdir()))
 
 
+@pytest.mark.requires("promtool")
 def test_prometheus_accepts_its_configuration_with_targets(tmp_path: Path) -> None:
     shutil.copytree(HOME / "rules", tmp_path / "rules")
     shutil.copy(HOME / "prometheus.yml", tmp_path)
@@ -58,6 +57,7 @@ def test_prometheus_accepts_its_configuration_with_targets(tmp_path: Path) -> No
     assert "WARNING" not in run("promtool", "check", "config", str(tmp_path / "prometheus.yml"))
 
 
+@pytest.mark.requires("amtool")
 def test_alertmanager_accepts_the_example() -> None:
     run("amtool", "check-config", str(HOME / "alertmanager.yml"))
 

@@ -1,7 +1,6 @@
 """The catalogue: every name keeps to the conventions, every label set is there from the start, the page is current."""
 
 import re
-import shutil
 import subprocess
 import time
 from pathlib import Path
@@ -221,13 +220,11 @@ def test_page_is_current() -> None:
     assert page == document(), "type: python -m paxos_twisted.observe.metrics > docs/metrics.md"
 
 
+@pytest.mark.requires("promtool")
 def test_promtool_finds_nothing_to_say() -> None:
-    promtool = shutil.which("promtool")
-    if promtool is None:
-        pytest.skip("promtool is not installed (Debian package prometheus): the names are not linted by it")
     registry = new_registry()
     Metrics(registry, LABELS).fsync_duration.observe(0.001)
     done = subprocess.run(
-        [promtool, "check", "metrics"], input=generate_latest(registry), capture_output=True, timeout=60, check=False
+        ["promtool", "check", "metrics"], input=generate_latest(registry), capture_output=True, timeout=60, check=False
     )
     assert (done.returncode, done.stdout, done.stderr) == (0, b"", b"")

@@ -15,8 +15,7 @@ import yaml
 from test_inventory_checks import ANSIBLE, paxos
 from test_playbooks import program, run
 
-pytest.importorskip("ansible", reason="Ansible is not here; run: make setup")
-pytestmark = pytest.mark.lab
+pytestmark = pytest.mark.ansible
 
 MINE = {"owner": pwd.getpwuid(os.getuid()).pw_name, "group": grp.getgrgid(os.getgid()).gr_name}
 

@@ -32,7 +32,7 @@ def test_every_playbook_checks_the_inventory_first(name: str) -> None:
     assert name == "check_inventory.yml"
 
 
-@pytest.mark.lab
+@pytest.mark.ansible
 @pytest.mark.parametrize(("cwd", "prefix"), [(ROOT, "ansible/"), (ANSIBLE, "")], ids=["root", "ansible"])
 def test_unedited_inventory_suggests_the_virtual_lab(cwd: Path, prefix: str) -> None:
     output = run_playbook(f"{prefix}deploy.yml", code=2, cwd=cwd)
@@ -43,7 +43,7 @@ def test_unedited_inventory_suggests_the_virtual_lab(cwd: Path, prefix: str) -> 
     assert "localhost" not in output.partition("PLAY RECAP")[2]
 
 
-@pytest.mark.lab
+@pytest.mark.ansible
 @pytest.mark.parametrize(
     ("inventory", "args", "code", "message"),
     [
@@ -59,7 +59,7 @@ def test_unusable_inventory_fails(tmp_path: Path, inventory: str, args: list[str
     assert message in run_playbook("failover_test.yml", "-i", str(tmp_path / "hosts.yml"), *args, code=code)
 
 
-@pytest.mark.lab
+@pytest.mark.ansible
 @pytest.mark.parametrize(
     ("command", "limit", "pattern"),
     [

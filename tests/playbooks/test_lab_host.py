@@ -38,6 +38,7 @@ def test_debian_keyring_is_required(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     assert "debian-archive-keyring" in host.missing_packages()
 
 
+@pytest.mark.requires(root=True)
 def test_lab_traffic_passes_a_drop_policy_and_leaves_no_rules() -> None:
     if not all(map(host.find, ("iptables", "nft", "ip"))) or not host.may_make_namespaces():
         pytest.skip("requires root, iptables, nftables and iproute2")
@@ -48,10 +49,9 @@ def test_lab_traffic_passes_a_drop_policy_and_leaves_no_rules() -> None:
 
 
 @pytest.mark.parametrize("sudo_status", [0, 1])
+@pytest.mark.ansible
 def test_power_cut_requires_passwordless_sudo(tmp_path: Path, sudo_status: int) -> None:
     ansible = Path(sys.executable).with_name("ansible")
-    if not ansible.exists():
-        pytest.skip("requires Ansible")
     for name, body in {"id": "echo 1000", "sudo": f"exit {sudo_status}"}.items():
         (tmp_path / name).write_text(f"#!/bin/sh\n{body}\n")
         (tmp_path / name).chmod(0o755)

@@ -10,12 +10,11 @@ from test_inventory_checks import load
 
 ANSIBLE = Path(__file__).resolve().parents[2] / "ansible"
 
-pytestmark = pytest.mark.lab
+pytestmark = pytest.mark.ansible
 
 
 @pytest.fixture(scope="module")
 def module() -> Any:
-    pytest.importorskip("ansible.module_utils.basic")
     return load(ANSIBLE / "library/paxos_monitoring_info.py")
 
 

@@ -137,20 +137,20 @@ def test_what_a_deployment_asks_is_answered_by_an_empty_application(side: Client
     assert side.did(op, APPLICATIONS[side.application].state_machine().apply(op, 1))
 
 
-@pytest.mark.lab
+@pytest.mark.ansible
 def test_ansible_lint_is_content_with_the_profile_for_production() -> None:
     output = run(program("ansible-lint"), "--nocolor", "--offline", code=0)
     assert "Profile 'production' was required, and it passed" in output
 
 
-@pytest.mark.lab
+@pytest.mark.ansible
 def test_every_playbook_is_understood_with_every_inventory() -> None:
     words = (program("ansible-playbook"), "--syntax-check")
     for inventory in sorted(path.name for path in (ANSIBLE / "inventories").iterdir()):
         run(*words, "-i", f"inventories/{inventory}", *PLAYBOOKS, code=0)
 
 
-@pytest.mark.lab
+@pytest.mark.ansible
 def test_settings_that_do_not_exist_or_cannot_be_are_refused() -> None:
     wrong = ("-i", "inventories/virtual", "-e", "cluster_engine=raft", "-e", "cluster_nmae=x")
     output = run(program("ansible-playbook"), "deploy.yml", *wrong, code=2)
@@ -158,14 +158,14 @@ def test_settings_that_do_not_exist_or_cannot_be_are_refused() -> None:
     assert "unknown variable cluster_nmae; did you mean cluster_name?" in output
 
 
-@pytest.mark.lab
+@pytest.mark.ansible
 def test_nothing_is_destroyed_without_being_asked_for() -> None:
     output = run(program("ansible-playbook"), "-i", "inventories/virtual", "destroy.yml", code=2)
     assert "This removes the cluster and all its data from" in output
     assert "No changes were made. To proceed, pass -e confirm=yes." in " ".join(output.split())
 
 
-@pytest.mark.lab
+@pytest.mark.ansible
 def test_an_unknown_scenario_is_told_with_those_there_are() -> None:
     words = ("-i", "inventories/virtual", "failover_test.yml", "-e", "crash_test_scenarios=leader-kiled")
     output = " ".join(run(program("ansible-playbook"), *words, code=2).split())
@@ -181,7 +181,7 @@ def test_deploy_names_all_its_tags() -> None:
     assert tags - set(re.findall(r"\w+", " ".join(re.findall(r"--tags .*", texts[0])))) == {"always"}
 
 
-@pytest.mark.lab
+@pytest.mark.ansible
 @pytest.mark.parametrize("tag", ["nodes", "clients"])
 def test_a_release_that_the_nodes_refuse_does_not_replace_the_commands(tag: str) -> None:
     """After `members upgrade` those of the older version can make no backup."""
@@ -190,7 +190,7 @@ def test_a_release_that_the_nodes_refuse_does_not_replace_the_commands(tag: str)
     assert "current" not in (ANSIBLE / "roles/cluster/tasks/release.yml").read_text()
 
 
-@pytest.mark.lab
+@pytest.mark.ansible
 @pytest.mark.parametrize(
     ("name", "check"), [("deploy.yml", "cluster : Write "), ("replace.yml", "remaining nodes form a quorum")]
 )
@@ -213,7 +213,7 @@ def test_the_timer_deletes_only_its_own_backups(tmp_path: Path) -> None:
     assert {path.name for path in tmp_path.iterdir()} == left
 
 
-@pytest.mark.lab
+@pytest.mark.ansible
 def test_other_peoples_folders_are_no_releases(tmp_path: Path) -> None:
     """Old releases are deleted, and cluster_install_dir may be /opt."""
     program("ansible-playbook")

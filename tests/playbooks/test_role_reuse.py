@@ -8,7 +8,7 @@ import yaml
 from test_playbooks import ANSIBLE, program, run
 
 
-@pytest.mark.lab
+@pytest.mark.ansible
 def test_roles_find_their_files_from_an_external_playbook(tmp_path: Path) -> None:
     node = {
         "ansible_connection": "local",

@@ -301,7 +301,7 @@ def test_too_little_free_space_counts_as_full_before_anything_is_written(tmp_pat
 def small_disk(tmp_path: Path) -> Iterator[Path]:
     """A file system of its own, a little larger than what a node wants to be free."""
     mount = ["mount", "-t", "tmpfs", "-o", f"size={DISK_RESERVE_BYTES + 32 * 2**20}", "tmpfs", str(tmp_path)]
-    if not shutil.which("mount") or subprocess.run(mount, capture_output=True, check=False).returncode:
+    if subprocess.run(mount, capture_output=True, check=False).returncode:
         pytest.skip("no file system can be mounted here")
     yield tmp_path
     subprocess.run(["umount", "--lazy", tmp_path], check=True)
@@ -313,6 +313,7 @@ def fill(disk: Path) -> None:
             pass
 
 
+@pytest.mark.requires("mount", root=True)
 def test_the_log_goes_on_when_another_program_takes_all_space_again_and_again(small_disk: Path) -> None:
     """Also after a clean stop, which deletes the write-ahead file; and with nothing in the file `lock`."""
     data = small_disk / "data"
@@ -343,11 +344,13 @@ def too_large(disk: Path) -> FirstState:
     return FirstState(taken(7, pieces), pieces)
 
 
+@pytest.mark.requires("mount", root=True)
 def test_a_restore_without_room_says_so(small_disk: Path) -> None:
     with pytest.raises(sqlite3.Error, match="disk is full"):
         create(small_disk / "data", CLUSTER, NODE, too_large(small_disk))
 
 
+@pytest.mark.requires("mount", root=True)
 def test_half_a_log_never_replaces_the_old_one(small_disk: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def note_with_room(*given: Any, note: Any = database.note) -> None:
         (small_disk / "other").unlink()

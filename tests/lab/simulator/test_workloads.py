@@ -57,14 +57,17 @@ def test_all_kinds_of_operations_are_drawn(workload: Workload) -> None:
     assert drawn == set(application.op_names) - {"unknown"}
 
 
-@pytest.mark.parametrize("workload", [*map(Workload, WITH_PROGRAM)], ids=WITH_PROGRAM)
+WITH_FOOTPRINT = [
+    name for name in WITH_PROGRAM if type(Workload(name).application()).footprint is not Application.footprint
+]
+
+
+@pytest.mark.parametrize("workload", [*map(Workload, WITH_FOOTPRINT)], ids=WITH_FOOTPRINT)
 def test_operations_on_own_keys_interfere_with_no_others(workload: Workload) -> None:
     """The conflict rate of leaderless engines is a property of the load."""
     rng = random.Random(1)
     application, habits = workload.application(), Habits(own_share=1.0)
     footprint = application.footprint
-    if type(application).footprint is Application.footprint:
-        pytest.skip(f"{workload.name} does not say what its operations touch: all of them interfere")
     touched = [
         {key for _ in range(200) for key in footprint(workload.draw(rng.random, habits, i)).keys} for i in (1, 2)
     ]
