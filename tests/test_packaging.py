@@ -71,11 +71,6 @@ def test_installed_package_is_the_one_from_the_wheel(installed: Path) -> None:
 
 
 @pytest.mark.parametrize("script", sorted(PROJECT["scripts"]))
-def test_console_script_starts(installed: Path, script: str) -> None:
-    assert script in run([installed / "bin" / script, "--help"], installed)
-
-
-@pytest.mark.parametrize("script", sorted(PROJECT["scripts"]))
 def test_console_script_tells_its_version(installed: Path, script: str) -> None:
     assert PROJECT["version"] in run([installed / "bin" / script, "--version"], installed)
 

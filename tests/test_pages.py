@@ -127,14 +127,8 @@ def python(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return install(build(ROOT, tmp_path_factory.mktemp("wheel")), tmp_path_factory.mktemp("environment") / "venv")
 
 
-def case(page: Path) -> object:
-    """A page that has long searches typed is one itself."""
-    is_long = any(re.search(r"paxoscluster soak|paxossim (swarm|mutants)", block.text) for block in RUN[page])
-    return pytest.param(page, id=str(page.relative_to(ROOT)), marks=[pytest.mark.long] * is_long)
-
-
 @pytest.mark.integration
-@pytest.mark.parametrize("page", [case(page) for page in PAGES if RUN[page]])
+@pytest.mark.parametrize("page", [page for page in PAGES if RUN[page]], ids=lambda page: str(page.relative_to(ROOT)))
 def test_what_a_page_says_works_as_typed(page: Path, python: Path, tmp_path: Path) -> None:
     folder = tmp_path / "here"
     programs = folder / ".venv" / "bin"

@@ -65,7 +65,6 @@ def test_a_story_that_is_to_be_simulated_breaks_nothing_real(words: str, sentenc
     assert (done.returncode, sentence in done.stderr) == (2, True), done
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("words", "rounds"), [("", 100), ("--seconds 60", None), ("--seconds 60 --rounds 5", 5)])
 def test_a_soak_of_so_many_seconds_has_as_many_faults_as_fit(
     monkeypatch: pytest.MonkeyPatch, words: str, rounds: int | None
@@ -89,7 +88,6 @@ def test_a_short_soak_finds_nothing(tmp_path: Path) -> None:
     assert counts["checked"] == counts["answered"] + counts["refused"] + counts["unknown"]
 
 
-@pytest.mark.long
 def test_a_backup_is_compared_before_the_locks_in_it_end() -> None:
     words = ("--rounds", 1, "--seed", 1, "--kind", "freeze follower", "--application", "kv", "--output", "json")
     told = succeed("paxoscluster", "soak", *words, "--overlap", 1)
@@ -126,7 +124,6 @@ SABOTAGE = [
 ]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("patch", "faults"), SABOTAGE)
 def test_a_soak_finds_what_is_wrong_and_keeps_the_evidence(
     tmp_path: Path, patch: str, faults: tuple[object, ...]

@@ -303,7 +303,6 @@ def test_a_member_that_has_lost_its_disk_is_told_who_the_members_are(tmp_path: P
         assert succeed("bankclient", "--config", newest, "deposit", 17, 1) == "account 17: balance 101\n"
 
 
-@pytest.mark.long
 def test_a_member_that_knows_none_of_the_present_ones_finds_them_in_its_file(tmp_path: Path) -> None:
     """It is away while all others are replaced."""
     with LocalCluster.create(tmp_path, 4) as cluster:

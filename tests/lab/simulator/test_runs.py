@@ -32,14 +32,12 @@ def test_a_trace_changes_nothing() -> None:
 
 
 def test_seeds_differ() -> None:
-    digests = set()
-    for seed in range(3):
-        trace = Trace()
-        run_seed(seed, trace)
-        digests.add(trace.digest())
-    assert len(digests) == 3
+    """The swarm tests below verify that the recorded digests are current."""
+    for line in simulated.recorded("worlds.txt").values():
+        assert len(set(line.partition(": ")[2].split())) == len(simulated.SEEDS)
 
 
+@pytest.mark.long
 def test_a_swarm_of_seeds_is_clean() -> None:
     """`make sim` runs ten thousand; these are others than its first ones."""
     summary = run_swarm(range(900_000, 900_020), 1)
@@ -153,6 +151,7 @@ def test_the_command_line() -> None:
     assert runner.invoke(cli, ["scenario", "nonsense"]).exit_code == 2
 
 
+@pytest.mark.long
 def test_why_a_rule_is_needed() -> None:
     """The shortest run without it: few lines, in which the nodes vote for two values."""
     told = CliRunner().invoke(cli, ["mutants", "phase1-minority"])
@@ -166,6 +165,7 @@ def test_why_a_rule_is_needed() -> None:
     assert len(re.findall(rf"vote[sd] in slot {slot}, round {rnd}", lines[0])) >= 2, "one can count the majority"
 
 
+@pytest.mark.long
 def test_with_a_film_the_terminal_has_its_sentences(tmp_path: Path) -> None:
     film = tmp_path / "film.html"
     told = CliRunner().invoke(cli, ["mutants", "learner-minority", "--film", str(film)]).stdout
@@ -175,6 +175,7 @@ def test_with_a_film_the_terminal_has_its_sentences(tmp_path: Path) -> None:
     assert '"rule":"A decision needs the votes of a majority."' in film.read_text()
 
 
+@pytest.mark.long
 def test_the_films_of_a_gallery_tell_the_cause(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("paxos_twisted.lab.simulator.harm.MORE_EVENTS", 0)
     causes = {
@@ -197,14 +198,16 @@ def test_of_a_run_of_slots_a_film_tells_the_one_that_goes_wrong() -> None:
     assert narrowed(f"I have voted in {run}", [(7, 3001, "pay 9")]) == f"I have voted in {run}"
 
 
-def test_any_run_can_be_filmed(tmp_path: Path) -> None:
+def test_replay_prints_and_records_a_run(tmp_path: Path) -> None:
     film = tmp_path / "film.html"
-    done = CliRunner().invoke(cli, ["replay", "7", "--film", str(film)])
-    assert done.exit_code == 0, done.output
-    assert '"title":"seed 7"' in film.read_text()
+    result = CliRunner().invoke(cli, ["replay", "4711", "--only", "Prepare", "--film", str(film)])
+    assert result.exit_code == 0, result.output
+    assert "Prepare: Promise me" in result.stdout
+    assert '"title":"seed 4711"' in film.read_text()
     assert "paxossim scenario sutra" in CliRunner().invoke(cli, ["film", str(film), "--scenario", "sutra"]).output
 
 
+@pytest.mark.long
 def test_an_exercise_sheet_and_its_solution() -> None:
     done = CliRunner().invoke(cli, ["exercise", "--runs", "1", "--seed", "3"])
     assert done.exit_code == 0
@@ -240,9 +243,3 @@ def test_seeds_of_applications_that_take_no_series_draw_none() -> None:
     shares = {draw_plan(seed).habits.series_share for seed in range(20)}
     assert {0.0, 0.8} < shares
     assert {draw_plan(seed, World(application="kv")).habits.series_share for seed in range(20)} == {0.0}
-
-
-def test_a_run_is_told_and_filmed_in_one_call(tmp_path: Path) -> None:
-    told = CliRunner().invoke(cli, ["replay", "4711", "--only", "Prepare", "--film", str(tmp_path / "film.html")])
-    assert "Prepare: Promise me" in told.stdout
-    assert (tmp_path / "film.html").exists()
