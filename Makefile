@@ -60,7 +60,7 @@ $(READY): pyproject.toml requirements/runtime.txt requirements/build.txt
 	@$(BIN)/python -m pip --version >/dev/null 2>&1 || $(PYTHON) -m venv --clear $(VENV)
 	@$(INSTALL_LOCKED) -r requirements/runtime.txt -r requirements/build.txt
 	@$(PIP) install --quiet --no-deps --no-build-isolation --editable .
-	@$(BIN)/python -m compileall -q paxos_twisted client # also for programs that are not started by make
+	@$(BIN)/python -m compileall -q paxos_twisted client lab # also for programs that are not started by make
 	@touch $@
 
 $(addprefix $(VENV)/.,dev tools ansible lab docs bench): $(VENV)/.%: requirements/%.txt $(READY)
@@ -109,7 +109,7 @@ test-lab: $(DEV) $(VENV)/.ansible ## run the playbooks against the virtual lab (
 	@$(PYTEST) --tier=lab --durations 5
 
 test-pages: $(DEV) $(VENV)/.ansible $(VENV)/.lab ## type what the pages say about machines, on virtual ones (13 minutes)
-	@$(BIN)/pytest tests/playbooks/pages_on_machines.py
+	@$(BIN)/pytest tests/playbooks/doc_examples_on_hosts.py
 
 .PHONY: test-containers
 test-containers: $(DEV) ## run the commands in docker/README.md with Podman (needs root; 3 minutes)
@@ -134,7 +134,7 @@ mutants: $(READY) ## switch off safety rules one at a time, and show that the si
 	@$(BIN)/paxossim mutants --all
 
 golden: $(DEV) ## record anew what tests/golden holds: help texts, output, digests of simulated runs (2 minutes)
-	@PYTHONPATH=tests $(BIN)/python -m golden
+	@$(BIN)/python -m tests.golden
 
 soak: $(READY) ## kill, freeze and restart real nodes under load (make soak ROUNDS=1000)
 	@$(BIN)/paxoscluster soak --rounds $(ROUNDS)
@@ -149,7 +149,7 @@ engines: $(DEV) ## Multi-Paxos beside EPaxos: conflicts, thrifty sending, five s
 	@$(BIN)/python -m benchmarks engines $(ENGINES)
 
 # Today's etcd and ZooKeeper, where Go and Maven can get them; else `make bench` takes those of the distribution.
-PINNED := benchmarks/peers/pinned
+PINNED := benchmarks/systems/pinned
 $(VENV)/.peers: $(READY) $(wildcard $(PINNED)/*/*)
 	@if command -v go >/dev/null; then echo "Building etcd (once; some minutes) ..."; \
 	  go build -C $(PINNED)/etcd -o $(CURDIR)/$(VENV)/peers/etcd . || echo "etcd cannot be built here." >&2; fi
@@ -159,10 +159,10 @@ $(VENV)/.peers: $(READY) $(wildcard $(PINNED)/*/*)
 	@touch $@
 
 fuzz: $(DEV) ## feed hostile bytes to every door of a node (make fuzz INPUTS=100000000)
-	@PYTHONPATH=tests $(BIN)/python tests/net/doors.py $(INPUTS)
+	@$(BIN)/python -m tests.server.fuzz $(INPUTS)
 
 pictures: $(DEV) $(VENV)/.docs ## draw the pictures of the client programs anew, from real sessions (1 minute)
-	@$(BIN)/python docs/pictures.py
+	@$(BIN)/python docs/screenshots.py
 
 gallery: $(READY) ## make docs/gallery.html anew: for each safety rule a film of what happens without it (3 minutes)
 	@$(BIN)/paxossim gallery docs/gallery.html --jobs $(CPUS)

@@ -1,5 +1,5 @@
 ---
-# Deploy a cluster and its monitoring. This playbook is idempotent. See docs/running.md.
+# Deploy a cluster and its monitoring. This playbook is idempotent. See docs/operations.md.
 #
 #   ansible-playbook deploy.yml                       deploy to inventories/lab
 #   ansible-playbook deploy.yml --check --diff        preview the changes

@@ -62,7 +62,7 @@
         fail_msg: >-
           Without {{ replace_node }}, only {{ replace_responses | length }} of {{ replace_count }} members are ready. Adding a
           node requires a quorum. No changes were made. Start the other nodes, or see "When most nodes are lost" in
-          docs/running.md.
+          docs/operations.md.
       vars:
         replace_responses: >-
           {{ groups['paxosnodes'] | map('extract', hostvars, 'replace_members') | selectattr('stdout', 'defined')

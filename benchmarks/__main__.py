@@ -2,17 +2,17 @@
 
 import click
 
-from benchmarks import engines, greedy, large, paired, plots, programs, versus
+from benchmarks import client_libraries, compare, engines, fairness, large_state, paired, plots
 
 cli = click.Group(
     help="Run benchmarks against local clusters. See docs/benchmarks.md for results.",
     commands={
-        "compare": versus.main,
+        "compare": compare.main,
         "paired": paired.main,
         "engines": engines.main,
-        "fairness": greedy.main,
-        "large-state": large.main,
-        "client-libraries": programs.main,
+        "fairness": fairness.main,
+        "large-state": large_state.main,
+        "client-libraries": client_libraries.main,
         "plots": plots.main,
     },
     context_settings={"help_option_names": ["-h", "--help"]},

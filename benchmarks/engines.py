@@ -23,13 +23,13 @@ from typing import Any, Final, NamedTuple
 import click
 from rich.console import Console
 
+from benchmarks.clusters import scratch, serving
 from benchmarks.measure import machine
 from benchmarks.report import Sheet, show_sheet, table_lines
-from benchmarks.running import scratch, serving
 from benchmarks.sample import Figure, figure
-from paxos_twisted.core.epaxos.quorums import fast_quorum, slow_quorum, thrifty_peers
-from paxos_twisted.lab.local.cluster import LocalCluster
-from paxos_twisted.types import NodeId
+from paxos_twisted.common.types import NodeId
+from paxos_twisted.consensus.epaxos.quorums import fast_quorum, slow_quorum, thrifty_peers
+from paxos_twisted_lab.local.cluster import LocalCluster
 
 RATES: Final = (0, 2, 10, 50, 100)
 """Percentages of operations on the shared key. The EPaxos paper shows 0, 2 and 100."""

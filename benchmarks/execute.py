@@ -1,6 +1,6 @@
 """`python -m benchmarks.execute PROGRAM ARGUMENT…`: become that program.
 
-Started through `paxos_twisted.lab.local.child` it dies when its parent does, whatever the program is.
+Started through `paxos_twisted_lab.local.child` it dies when its parent does, whatever the program is.
 """
 
 import os

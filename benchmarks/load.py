@@ -2,7 +2,7 @@
 
 Each connection keeps a fixed number of requests outstanding; each answer releases the next request. Answers are counted
 and timed; of what they say only that it is no refusal is looked at. The loop is the same for every system that is
-measured (`benchmarks.exchange`); what differs is the `Session`, which knows the bytes.
+measured (`benchmarks.load_loop`); what differs is the `Session`, which knows the bytes.
 """
 
 import contextlib
@@ -16,7 +16,7 @@ from typing import ClassVar, NamedTuple
 import numpy as np
 
 from benchmarks.compiled import Bytes, ragged, table
-from benchmarks.exchange import CLOSED, DONE, NO, OVERTAKEN, OWED_MAX, SILENT, STRAY, Lines, Wire, exchange
+from benchmarks.load_loop import CLOSED, DONE, NO, OVERTAKEN, OWED_MAX, SILENT, STRAY, Lines, Wire, exchange
 from benchmarks.sample import Sample
 from benchmarks.tls import EncryptedSocket
 

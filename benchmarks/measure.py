@@ -11,8 +11,8 @@ from pathlib import Path
 import msgspec
 
 from benchmarks.load import Load
-from benchmarks.peers.system import System
 from benchmarks.sample import percentile
+from benchmarks.systems.system import System
 from benchmarks.usage import Usage, usage_of
 
 SYNC_PROBES = 50

@@ -14,15 +14,15 @@ from typing import Final
 import click
 from rich.console import Console
 
+from benchmarks.clusters import running
+from benchmarks.compare import chosen
 from benchmarks.load import Load
 from benchmarks.measure import Measurement, measure
 from benchmarks.options import COUNT, LENGTH, directory_option
-from benchmarks.peers.registry import ALL
 from benchmarks.report import VALUES, Sheet, show_lines
-from benchmarks.running import running
 from benchmarks.sample import number
-from benchmarks.turn import TROUBLE, WARM_UP
-from benchmarks.versus import chosen
+from benchmarks.system_run import TROUBLE, WARM_UP
+from benchmarks.systems.registry import ALL
 
 SHOWN: Final = (VALUES["p50"], VALUES["server CPU"], VALUES["throughput"])
 COLUMNS: Final = ("system", "p50 ms", "server µs", "commands/s", "ours / theirs: p50", "server CPU", "throughput")

@@ -15,7 +15,7 @@ import yaml
 
 from paxos_twisted.config.certificates import make_certificates
 from paxos_twisted.config.config import Config, ConfigError, load
-from paxos_twisted.identity import OPERATOR, IdentityError
+from paxos_twisted.security.identity import OPERATOR, IdentityError
 from paxos_twisted.storage.directory import create
 
 CLUSTER = "docker"

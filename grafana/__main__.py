@@ -4,8 +4,8 @@ your own application."""
 import sys
 from pathlib import Path
 
+from grafana.definitions import PAGES, of_application
 from grafana.layout import FOLDER, written
-from grafana.pages import PAGES, of_application
 from paxos_twisted.apps.registry import find
 
 HERE = Path(__file__).parent

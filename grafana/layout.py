@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from grafana.looks import DATA_SOURCE, Panel
+from grafana.panel_types import DATA_SOURCE, Panel
 from grafana.queries import CLIENT_STARTS, PHASE_STARTS, TAKE_OVERS
 from grafana.sdk import JSONEncoder, build, model
 

@@ -3,7 +3,7 @@
 from typing import Final
 
 from grafana import queries as q
-from grafana.looks import (
+from grafana.panel_types import (
     BAD,
     GOOD,
     HEALTH_NAMES,
@@ -21,8 +21,8 @@ from grafana.looks import (
     number,
     parts,
 )
-from paxos_twisted.core.application import Number
-from paxos_twisted.limits import LIMITS
+from paxos_twisted.common.limits import LIMITS
+from paxos_twisted.statemachine.application import Number
 from prometheus.thresholds import (
     DISK_FREE_BYTES,
     FAILOVER_CRASH_S,

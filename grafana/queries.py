@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted.core.application import Number
+from paxos_twisted.statemachine.application import Number
 from prometheus.recording import (
     FSYNC_P99,
     HEALTH,

@@ -1,7 +1,7 @@
 """Recording rules: what alerts and dashboards ask for more than once, and what only a rule can remember.
 
-Nodes are told apart by the target labels `cluster` and `node`, see targets.py. Slots and leaders of several nodes are
-compared with `max`, never added.
+Nodes are told apart by the target labels `cluster` and `node`, see prometheus_sd.py. Slots and leaders of several nodes
+are compared with `max`, never added.
 """
 
 from typing import Final

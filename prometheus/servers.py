@@ -14,9 +14,9 @@ from urllib.error import URLError
 from urllib.parse import urlencode
 from urllib.request import Request, urlopen
 
+from paxos_twisted.cli.prometheus_sd import pages_of, targets_text
 from paxos_twisted.config.config import Config
-from paxos_twisted.ctl.targets import pages_of, targets_text
-from paxos_twisted.lab.local.ports import free_ports
+from paxos_twisted_lab.local.ports import free_ports
 
 HERE: Final = Path(__file__).parent
 

@@ -6,10 +6,10 @@ interpolated.
 
 from typing import Final
 
-from paxos_twisted.core.settings import Settings
-from paxos_twisted.identity import WARN_S
-from paxos_twisted.limits import DISK_RESERVE_BYTES
-from paxos_twisted.observe.metrics import COMMIT_BOUNDS, FSYNC_BOUNDS, LAG_BOUNDS
+from paxos_twisted.common.limits import DISK_RESERVE_BYTES
+from paxos_twisted.consensus.settings import Settings
+from paxos_twisted.observability.metrics import COMMIT_BOUNDS, FSYNC_BOUNDS, LAG_BOUNDS
+from paxos_twisted.security.identity import WARN_S
 
 JOB: Final = "paxosnode"
 """The scrape job of the nodes."""

@@ -14,7 +14,7 @@ import psutil
 import pytest
 from hypothesis import HealthCheck, settings
 
-from paxos_twisted.process import GC_THRESHOLD
+from paxos_twisted.common.process import GC_THRESHOLD
 
 gc.set_threshold(GC_THRESHOLD)  # as in our programs
 
@@ -91,7 +91,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         config.hook.pytest_deselected(items=[item for item in items if get_tier(item) != tier])
         items[:] = [item for item in items if get_tier(item) == tier]
     slow = {item.path for item in items if {"integration", "simulation"} & {mark.name for mark in item.iter_markers()}}
-    items.sort(key=lambda item: (item.path.name != "test_pages.py", item.path not in slow))
+    items.sort(key=lambda item: (item.path.name != "test_doc_examples.py", item.path not in slow))
 
 
 def pytest_collection_finish() -> None:

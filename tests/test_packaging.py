@@ -11,7 +11,8 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
-from environments import build
+
+from tests.environments import build
 
 ROOT = Path(__file__).resolve().parent.parent
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
@@ -59,7 +60,13 @@ def packages_of(home: Path) -> Path:
 def test_wheel_holds_both_packages_the_plugin_and_the_licence_and_nothing_else(wheel: Path) -> None:
     names = zipfile.ZipFile(wheel).namelist()
     info = f"paxos_twisted-{PROJECT['version']}.dist-info"
-    assert {name.split("/")[0] for name in names} == {"paxos_twisted", "paxos_twisted_client", "twisted", info}
+    assert {name.split("/")[0] for name in names} == {
+        "paxos_twisted",
+        "paxos_twisted_client",
+        "paxos_twisted_lab",
+        "twisted",
+        info,
+    }
     assert [name for name in names if name.startswith("twisted/")] == ["twisted/plugins/paxosnode_plugin.py"]
     assert {"paxos_twisted/py.typed", "paxos_twisted_client/py.typed", f"{info}/licenses/LICENSE"} <= set(names)
     assert not [name for name in names if "plugin/" in name or "__pycache__" in name or "dropin" in name]

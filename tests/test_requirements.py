@@ -7,7 +7,8 @@ from typing import Literal
 
 import msgspec
 import pytest
-from test_documents import headings
+
+from tests.test_doc_links import headings
 
 ROOT = Path(__file__).parents[1]
 

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from paxos_twisted.core.users import digest_of
-from paxos_twisted.identity import Identity
-from paxos_twisted.lab.local.cluster import LocalCluster
-from paxos_twisted.password import token_of
+from paxos_twisted.security.identity import Identity
+from paxos_twisted.security.password import token_of
+from paxos_twisted.statemachine.users import digest_of
+from paxos_twisted_lab.local.cluster import LocalCluster
 
 ROOT = Path(__file__).resolve().parents[1]
 PASSWORD = "correct horse battery staple"

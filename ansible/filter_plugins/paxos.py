@@ -37,7 +37,7 @@ PORTS_AND_IDS = ("paxosnode_id", "cluster_port", "cluster_http_port")
 
 LABEL = r"(?!-)[A-Za-z0-9_-]{1,63}(?<!-)"
 HOST_NAME = re.compile(rf"(?![0-9.]+$){LABEL}(\.{LABEL})*")
-"""The host name syntax that nodes and clients accept (paxos_twisted/address.py)."""
+"""The host name syntax that nodes and clients accept (paxos_twisted/common/address.py)."""
 
 
 def repository_path(path: str) -> str:

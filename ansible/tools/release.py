@@ -25,7 +25,14 @@ from typing import Any
 REPOSITORY = Path(__file__).resolve().parent.parent.parent
 REQUIREMENTS = REPOSITORY / "requirements" / "runtime.txt"
 BUILD_REQUIREMENTS = REPOSITORY / "requirements" / "build.txt"
-SOURCES = ("pyproject.toml", "README.md", "LICENSE", "paxos_twisted", "client/paxos_twisted_client")
+SOURCES = (
+    "pyproject.toml",
+    "README.md",
+    "LICENSE",
+    "paxos_twisted",
+    "client/paxos_twisted_client",
+    "lab/paxos_twisted_lab",
+)
 INSTALL_LOCKED = ("install", "--require-hashes", "--only-binary=:all:", "--no-deps", "--no-compile", "--no-user")
 GLIBC = ("2_17", "2_24", "2_27", "2_28", "2_31", "2_34", "2_35", "2_36")
 """Versions that wheels are built for, up to the one of Debian 12 and Ubuntu 24.04."""

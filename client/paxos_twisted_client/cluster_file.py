@@ -3,10 +3,10 @@
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from paxos_twisted.address import Address, parse_address
 from paxos_twisted.apps.registry import APPLICATIONS, find
-from paxos_twisted.config.yaml_text import YamlError, parse_yaml
-from paxos_twisted.identity import FOLDER
+from paxos_twisted.common.address import Address, parse_address
+from paxos_twisted.config.yaml_loader import YamlError, parse_yaml
+from paxos_twisted.security.identity import FOLDER
 from paxos_twisted_client.limits import ADDRESSES_MAX
 
 
@@ -21,7 +21,7 @@ class Target(NamedTuple):
     application: str
     addresses: tuple[Address, ...]
     certs: Path | None = None
-    """Where its certificates are, see `paxos_twisted.identity`; None: connections are in clear text."""
+    """Where its certificates are, see `paxos_twisted.security.identity`; None: connections are in clear text."""
     bench_metrics_port: int | None = None
     """The default for `--metrics-port`."""
 

@@ -6,8 +6,7 @@ from typing import Any
 import msgspec
 
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted.core.application import Packed
-from paxos_twisted.wire.client import (
+from paxos_twisted.protocol.client import (
     Answer,
     AnswerBundle,
     Answers,
@@ -19,6 +18,7 @@ from paxos_twisted.wire.client import (
     Refused,
     Unknown,
 )
+from paxos_twisted.statemachine.application import Packed
 
 
 class Codec:

@@ -11,14 +11,9 @@ from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from paxos_twisted.address import Address
-from paxos_twisted.core.command import Command, Series
-from paxos_twisted.identity import Who
-from paxos_twisted.limits import BUNDLE_MAX, COMMAND_BYTES_MAX, REPLY_FRAME_BYTES_MAX
-from paxos_twisted.net.dial import why
-from paxos_twisted.net.reactor import Clock, DelayedCall, Endpoint
-from paxos_twisted.net.tls import TlsError
-from paxos_twisted.wire.client import (
+from paxos_twisted.common.address import Address
+from paxos_twisted.common.limits import BUNDLE_MAX, COMMAND_BYTES_MAX, REPLY_FRAME_BYTES_MAX
+from paxos_twisted.protocol.client import (
     Answer,
     AnswerBundle,
     Answers,
@@ -35,8 +30,9 @@ from paxos_twisted.wire.client import (
     Unfollow,
     Unknown,
 )
-from paxos_twisted.wire.frames import FrameError, FrameReader, frame
-from paxos_twisted.wire.handshake import (
+from paxos_twisted.protocol.command import Command, Series
+from paxos_twisted.protocol.frames import FrameError, FrameReader, frame
+from paxos_twisted.protocol.handshake import (
     PROTOCOL_VERSION,
     ClientGreeting,
     ClientHello,
@@ -44,8 +40,12 @@ from paxos_twisted.wire.handshake import (
     Rejected,
     UserWelcome,
 )
+from paxos_twisted.security.identity import Who
+from paxos_twisted.transport.dial import why
+from paxos_twisted.transport.interfaces import Clock, DelayedCall, Endpoint
+from paxos_twisted.transport.tls import TlsError
 from paxos_twisted_client.codec import Codec
-from paxos_twisted_client.options import Patience
+from paxos_twisted_client.timeouts import Patience
 
 REDIRECT: Final = "redirect"
 TIMEOUT_DIAL: Final = "timeout_dial"
@@ -223,7 +223,7 @@ class NodeConnection(Protocol):
             self._flush_soon()
 
     def ask(self, read: Read[Any]) -> None:
-        """Send a read that needs no slot; see `paxos_twisted.wire.client.Reads`."""
+        """Send a read that needs no slot; see `paxos_twisted.protocol.client.Reads`."""
         self._reads.append(read)
         if not self._is_flush_due:
             self._flush_soon()

@@ -1,13 +1,14 @@
-"""What the clients asked and were told, one JSON object a line, for the linearizability check. See docs/history.md."""
+"""What the clients asked and were told, one JSON object a line, for the linearizability check. See
+docs/linearizability.md."""
 
 from collections.abc import Callable, Iterator, Sequence
 from typing import IO, Any
 
 import msgspec
 
-from paxos_twisted.apps.words import ClientSide
-from paxos_twisted.foreign import visible_json
-from paxos_twisted.limits import SERIES_MAX
+from paxos_twisted.apps.cli import ClientSide
+from paxos_twisted.common.limits import SERIES_MAX
+from paxos_twisted.common.sanitize import visible_json
 from paxos_twisted_client.limits import HISTORY_BUFFER_BYTES
 from paxos_twisted_client.pool import Step
 from paxos_twisted_client.session import OK, REFUSED, Request

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from paxos_twisted.limits import LIMITS, NODES_MAX
+from paxos_twisted.common.limits import LIMITS, NODES_MAX
 
 HOPS_MAX: Final = 2 * NODES_MAX
 """Nodes asked in one round of looking for the leader. After them the client pauses, however the nodes redirect. It

@@ -1,7 +1,7 @@
 """The client's view of a cluster: at most one connection to each node, one of them in use, and when to leave it.
 
-Looking for the leader goes in rounds, see `paxos_twisted_client.route`. The first round begins at once when a
-connection is lost: a process that died refuses us at once, and a redirect to it costs nothing.
+Looking for the leader goes in rounds, see `paxos_twisted_client.leader_discovery`. The first round begins at once when
+a connection is lost: a process that died refuses us at once, and a redirect to it costs nothing.
 
     look_for_leader ─> ask: dial, or use the connection that is there
                         ├─ welcomed ─────────────> in use ── answers ──> settled: the next trouble starts a new round
@@ -20,21 +20,21 @@ from typing import Any, Final, NamedTuple
 
 from twisted.internet.defer import Deferred, DeferredList
 
-from paxos_twisted.address import Address, parse_address
-from paxos_twisted.foreign import visible
-from paxos_twisted.identity import Identity
-from paxos_twisted.net.reactor import Clock, DelayedCall, Endpoint
-from paxos_twisted.net.transport import TcpEndpoint
-from paxos_twisted.types import ClientId
-from paxos_twisted.wire.client import AT_LEADER, Events, Members, NoLeader, Redirect, Refused, Unknown
-from paxos_twisted.wire.handshake import PROTOCOL_VERSION, ClientHello
+from paxos_twisted.common.address import Address, parse_address
+from paxos_twisted.common.sanitize import visible
+from paxos_twisted.common.types import ClientId
+from paxos_twisted.protocol.client import AT_LEADER, Events, Members, NoLeader, Redirect, Refused, Unknown
+from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello
+from paxos_twisted.security.identity import Identity
+from paxos_twisted.transport.interfaces import Clock, DelayedCall, Endpoint
+from paxos_twisted.transport.transport import TcpEndpoint
 from paxos_twisted_client.codec import Codec
 from paxos_twisted_client.connection import CAUSES, NO_LEADER, NS, REDIRECT, TIMEOUTS, NodeConnection
-from paxos_twisted_client.feed import Feed
+from paxos_twisted_client.leader_discovery import Route
 from paxos_twisted_client.limits import HOPS_MAX, MOVES_KEPT, SPARE_PAUSE_S, SPARE_S, SPARES_MAX, STEPS_KEPT
-from paxos_twisted_client.options import Patience
-from paxos_twisted_client.route import Route
 from paxos_twisted_client.session import Session
+from paxos_twisted_client.subscription import Feed
+from paxos_twisted_client.timeouts import Patience
 
 NOBODY: Final = ClientId(0)
 """Who connects without asking for anything."""

@@ -20,12 +20,12 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
-from paxos_twisted.core.command import CLIENT_ID_MAX, Command, Series
-from paxos_twisted.core.users import session_id, user_of
-from paxos_twisted.foreign import visible
-from paxos_twisted.net.reactor import Clock, DelayedCall
-from paxos_twisted.types import ClientId
-from paxos_twisted.wire.client import FINAL_REFUSALS, NoLeader, Read, Redirect, Refused, Unknown
+from paxos_twisted.common.sanitize import visible
+from paxos_twisted.common.types import ClientId
+from paxos_twisted.protocol.client import FINAL_REFUSALS, NoLeader, Read, Redirect, Refused, Unknown
+from paxos_twisted.protocol.command import CLIENT_ID_MAX, Command, Series
+from paxos_twisted.statemachine.users import session_id, user_of
+from paxos_twisted.transport.interfaces import Clock, DelayedCall
 from paxos_twisted_client.connection import NS, NodeConnection
 from paxos_twisted_client.limits import OUTSTANDING_MAX, RESEND_FACTOR
 
@@ -85,7 +85,7 @@ class Request:
         self.result: Any = None
         """The application's result, when `outcome` is "ok"."""
         self.reason = ""
-        """One word, when it is not: see `paxos_twisted.wire.client.Refused`; or timeout, closed."""
+        """One word, when it is not: see `paxos_twisted.protocol.client.Refused`; or timeout, closed."""
         self.text = ""
         """The same for people."""
         self.attempts = 0  # copies sent

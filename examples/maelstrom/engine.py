@@ -14,14 +14,14 @@ import time
 import msgspec
 
 from paxos_twisted.apps.kv.state_machine import CompareAndSet, Different, Get, KeyValueStore, KvOp, Put, Value
+from paxos_twisted.common.types import NO_SLOT
 from paxos_twisted.config.config import ENGINE_SETTINGS
-from paxos_twisted.core.command import Barrier, Command, array_of
-from paxos_twisted.core.engine import Batch, LinkState
-from paxos_twisted.core.records import LogRecord
-from paxos_twisted.core.registry import ENGINES
-from paxos_twisted.observe.sentences import sentence
-from paxos_twisted.observe.story import in_words
-from paxos_twisted.types import NO_SLOT
+from paxos_twisted.consensus.engine import Batch, LinkState
+from paxos_twisted.consensus.records import LogRecord
+from paxos_twisted.consensus.registry import ENGINES
+from paxos_twisted.observability.trace_formatter import in_words
+from paxos_twisted.observability.trace_templates import sentence
+from paxos_twisted.protocol.command import Barrier, Command, array_of
 
 if len(sys.argv) != 2 or sys.argv[1] not in ENGINES:
     sys.exit(f"Name one engine: {', '.join(ENGINES)}")

@@ -13,13 +13,13 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from paxos_twisted.apps.alone import RulesOfStateMachine
-from paxos_twisted.apps.rules import Rules
-from paxos_twisted.apps.users import Users
-from paxos_twisted.core.application import Application
+from paxos_twisted.apps.default_model import RulesOfStateMachine
+from paxos_twisted.apps.generator import Users
+from paxos_twisted.apps.model import Rules
+from paxos_twisted.statemachine.application import Application
 
 if TYPE_CHECKING:
-    from paxos_twisted.apps.words import ClientSide
+    from paxos_twisted.apps.cli import ClientSide
 
 WITH_PROGRAM: Final = ("bank", "kv", "chat", "auction")
 """These have a client program of their own. All others share `paxosclient`."""
@@ -46,19 +46,19 @@ class App:
 
     def rules(self, *, fresh: bool = True) -> Rules[Any, Any]:
         """How the checker sees it. `fresh`: there was no state when the history began; else it may have been any."""
-        made = _part(self._module, "rules", Rules)
+        made = _part(self._module, "model", Rules)
         return RulesOfStateMachine(self.state_machine, fresh=fresh) if made is None else made(fresh=fresh)
 
     def users(self) -> Users:
         """What they ask for."""
-        made: Users = self._part("users", Users)()
+        made: Users = self._part("generator", Users)()
         return made
 
     def words(self) -> "ClientSide":
         """How people type operations and read answers."""
-        from paxos_twisted.apps.words import ClientSide  # noqa: PLC0415 - a node needs no command line
+        from paxos_twisted.apps.cli import ClientSide  # noqa: PLC0415 - a node needs no command line
 
-        made: ClientSide = self._part("words", ClientSide)()
+        made: ClientSide = self._part("cli", ClientSide)()
         made.application = self.name
         return made
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 from paxos_twisted.config.config import Config
-from paxos_twisted.identity import OPERATOR
+from paxos_twisted.security.identity import OPERATOR
 
 
 def make_certificates(config: Config, users: Iterable[str] = (), *, anew: bool = False) -> list[str]:
@@ -17,7 +17,7 @@ def make_certificates(config: Config, users: Iterable[str] = (), *, anew: bool =
         IdentityError: the authority's key is not here.
         OSError: the folder cannot be written.
     """
-    from paxos_twisted.authority import issue  # noqa: PLC0415 (its library takes a while to load)
+    from paxos_twisted.security.ca import issue  # noqa: PLC0415 (its library takes a while to load)
 
     hosts = {int(node.id): [at.host for at in (node.address, node.http) if at is not None] for node in config.nodes}
     return issue(config.certs, config.shared.cluster, hosts, (OPERATOR, *users), anew=anew)

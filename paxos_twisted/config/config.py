@@ -1,6 +1,6 @@
 """The configuration of a cluster, checked: what must be equal on all nodes, and what belongs to one node.
 
-`load` reads cluster.yml; `paxos_twisted.config.cluster_file` knows its shape, `docs/configuration.md` explains every
+`load` reads cluster.yml; `paxos_twisted.config.schema` knows its shape, `docs/configuration.md` explains every
 key.
 """
 
@@ -12,21 +12,21 @@ from typing import Any, Final
 
 import msgspec
 
-from paxos_twisted.address import Address, parse_address
 from paxos_twisted.apps.registry import find
-from paxos_twisted.config.checks import check, resolved
-from paxos_twisted.config.cluster_file import PROFILES, ClusterFile, NodeSection, Report, fit, keys_of
-from paxos_twisted.config.text import effective, make_config
-from paxos_twisted.config.yaml_text import YamlError, parse_yaml
-from paxos_twisted.core.command import Seat
-from paxos_twisted.core.epaxos.settings import Settings as EPaxosSettings
-from paxos_twisted.core.primary_backup.settings import Settings as PrimaryBackupSettings
-from paxos_twisted.core.settings import Settings
-from paxos_twisted.core.standing import Standing
-from paxos_twisted.identity import FOLDER
-from paxos_twisted.limits import CONFIG_BYTES_MAX
-from paxos_twisted.quantities import Duration
-from paxos_twisted.types import NodeId
+from paxos_twisted.common.address import Address, parse_address
+from paxos_twisted.common.limits import CONFIG_BYTES_MAX
+from paxos_twisted.common.parsing import Duration
+from paxos_twisted.common.types import NodeId
+from paxos_twisted.config.render import effective, make_config
+from paxos_twisted.config.schema import PROFILES, ClusterFile, NodeSection, Report, fit, keys_of
+from paxos_twisted.config.validation import check, resolved
+from paxos_twisted.config.yaml_loader import YamlError, parse_yaml
+from paxos_twisted.consensus.epaxos.settings import Settings as EPaxosSettings
+from paxos_twisted.consensus.node_metadata import Standing
+from paxos_twisted.consensus.primary_backup.settings import Settings as PrimaryBackupSettings
+from paxos_twisted.consensus.settings import Settings
+from paxos_twisted.protocol.command import Seat
+from paxos_twisted.security.identity import FOLDER
 
 ENGINE_SETTINGS: Final[dict[str, type[Settings]]] = {
     "multipaxos": Settings,
@@ -127,7 +127,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def certs(self) -> Path:
-        """The folder of certificates, see `paxos_twisted.identity`."""
+        """The folder of certificates, see `paxos_twisted.security.identity`."""
         return Path(os.path.abspath(self.path)).parent / FOLDER
 
     @property

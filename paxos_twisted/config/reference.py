@@ -10,9 +10,9 @@ from pathlib import Path
 
 import msgspec
 
-from paxos_twisted.config.cluster_file import PROFILES, ClusterFile, Key, NodeSection, keys_of
-from paxos_twisted.config.text import as_yaml
-from paxos_twisted.quantities import Duration, format_duration
+from paxos_twisted.common.parsing import Duration, format_duration
+from paxos_twisted.config.render import as_yaml
+from paxos_twisted.config.schema import PROFILES, ClusterFile, Key, NodeSection, keys_of
 
 _TABLE = re.compile(r"^\| key \| default \|.*?\n(?=\n)", re.MULTILINE | re.DOTALL)
 

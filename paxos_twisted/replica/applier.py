@@ -3,9 +3,9 @@
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from paxos_twisted.replica.intake import Entry
-from paxos_twisted.replica.world import Feeds, Meter
-from paxos_twisted.types import Slot
+from paxos_twisted.common.types import Slot
+from paxos_twisted.replica.interfaces import Feeds, Meter
+from paxos_twisted.replica.proposal_queue import Entry
 
 if TYPE_CHECKING:
     from paxos_twisted.replica.driver import Driver

@@ -1,8 +1,8 @@
 """The driver: the only caller of the engine. It runs the order "start the write, send what needs none; once durable,
 release what waited; apply what is decided; reply", once per reactor turn.
 
-Pure Python: the Twisted node (`paxos_twisted.node.service`) and the simulator (`paxos_twisted.lab.simulator.node`) are
-its two shells, so what is simulated is what is shipped.
+Pure Python: the Twisted node (`paxos_twisted.server.service`) and the simulator (`paxos_twisted_lab.simulator.node`)
+are its two shells, so what is simulated is what is shipped.
 """
 
 import secrets
@@ -12,32 +12,32 @@ from typing import Any, cast, get_args
 
 import msgspec
 
-from paxos_twisted.core.command import Command, Run, Seal, Seat, Series, UserChange
-from paxos_twisted.core.engine import Batch, DecidedRun, DiskState, Engine, LinkState, Output, OwnPart
-from paxos_twisted.core.events import ApplicationFailed, failure_text
-from paxos_twisted.core.reading import ReadingMessage
-from paxos_twisted.core.records import SnapshotTaken
-from paxos_twisted.core.replicated import Picture, ReplicatedState, UnsupportedCommandError
-from paxos_twisted.core.standing import Introduction, Standing
-from paxos_twisted.core.transfer import Progress, SlowDown, SnapshotMessage, TransferMessage
-from paxos_twisted.core.users import Outcome
-from paxos_twisted.formats import NEWEST
-from paxos_twisted.limits import LIMITS, Limits
+from paxos_twisted.common.format_version import NEWEST
+from paxos_twisted.common.limits import LIMITS, Limits
+from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId, Slot
+from paxos_twisted.consensus.engine import Batch, DecidedRun, DiskState, Engine, LinkState, Output, OwnPart
+from paxos_twisted.consensus.events import ApplicationFailed, failure_text
+from paxos_twisted.consensus.node_metadata import Introduction, Standing
+from paxos_twisted.consensus.read_index import ReadingMessage
+from paxos_twisted.consensus.records import SnapshotTaken
+from paxos_twisted.consensus.state_transfer import Progress, SlowDown, SnapshotMessage, TransferMessage
+from paxos_twisted.protocol.command import Command, Run, Seal, Seat, Series, UserChange
 from paxos_twisted.replica.applier import Applier
-from paxos_twisted.replica.backlog import Backlog, Commands
-from paxos_twisted.replica.chores import Chores
-from paxos_twisted.replica.intake import Entry, Intake
-from paxos_twisted.replica.participation import Participation
+from paxos_twisted.replica.apply_queue import Backlog, Commands
+from paxos_twisted.replica.idle_state_hash import QuietDigest
+from paxos_twisted.replica.interfaces import Clients, Disk, Feeds, Meter, Network, Shell
+from paxos_twisted.replica.join_guard import Participation
+from paxos_twisted.replica.log_tail import Tail
+from paxos_twisted.replica.periodic_proposals import Chores
+from paxos_twisted.replica.progress_reports import Reports
+from paxos_twisted.replica.proposal_queue import Entry, Intake
 from paxos_twisted.replica.proposer_time import ProposerTime
-from paxos_twisted.replica.quiet_digest import QuietDigest
 from paxos_twisted.replica.reads import Asked, Reads
-from paxos_twisted.replica.reception import Reception
-from paxos_twisted.replica.reports import Reports
+from paxos_twisted.replica.request_handler import Reception
 from paxos_twisted.replica.snapshots import Snapshots
-from paxos_twisted.replica.tail import Tail
-from paxos_twisted.replica.world import Clients, Disk, Feeds, Meter, Network, Shell
 from paxos_twisted.replica.writes import Writes
-from paxos_twisted.types import NO_NODE, NO_SLOT, NodeId, Slot
+from paxos_twisted.statemachine.replicated_state import Picture, ReplicatedState, UnsupportedCommandError
+from paxos_twisted.statemachine.users import Outcome
 
 PREPARE_TTL_MS = 10_000
 """Time after the last request at which the preparation for a membership change expires."""
@@ -69,7 +69,7 @@ class Driver:
         snapshot: the durable snapshot, if any.
         floor: the log may lack the slots up to this one.
         last_record: number of the last record in the log.
-        identity, place, standing, goes_on, obstacle: see `paxos_twisted.replica.participation`.
+        identity, place, standing, goes_on, obstacle: see `paxos_twisted.replica.join_guard`.
         word: makes random words.
         meter: counts durations, measured by `clock` (seconds, monotonic). Only the pace of snapshots depends on it.
         time: the wall clock for what this node proposes; needed by applications with stamps or deadlines.

@@ -8,10 +8,10 @@ from typing import Any, Final
 
 import msgspec
 
-from paxos_twisted.core.application import Application
-from paxos_twisted.core.command import CLIENT_ID_MAX, Command
-from paxos_twisted.replica.agreed_time import AgreedTime
-from paxos_twisted.types import ClientId, Slot
+from paxos_twisted.common.types import ClientId, Slot
+from paxos_twisted.protocol.command import CLIENT_ID_MAX, Command
+from paxos_twisted.replica.cluster_clock import AgreedTime
+from paxos_twisted.statemachine.application import Application
 
 DUE_EVERY_MS: Final = 100
 """Time between two questions for what is due. An auction ends so late at most, while a leader is there."""

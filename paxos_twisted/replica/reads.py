@@ -6,7 +6,7 @@
 
 All reads that come while a question is under way share the next one. What a question finds out says nothing about reads
 that came after it was asked: meanwhile another leader may have been elected, and may have answered writes.
-[`paxos_twisted.core.reading`; docs/protocol-rules.md, rule 39]
+[`paxos_twisted.consensus.read_index`; docs/protocol-rules.md, rule 39]
 
 A caller that is content with an older state says how old it may be. The last question tells how fresh this replica is,
 so such reads go on for a while when no majority is there.
@@ -16,12 +16,12 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
-from paxos_twisted.core.engine import Engine
-from paxos_twisted.core.reading import Confirm, Confirmed, Lead, ReadFrom, ReadingMessage, Where
-from paxos_twisted.core.replicated import ReplicatedState
-from paxos_twisted.replica.world import Network
-from paxos_twisted.types import NO_NODE, NO_ROUND, NodeId, Round, Slot
-from paxos_twisted.wire.client import ANY_AGE, Read, Reply
+from paxos_twisted.common.types import NO_NODE, NO_ROUND, NodeId, Round, Slot
+from paxos_twisted.consensus.engine import Engine
+from paxos_twisted.consensus.read_index import Confirm, Confirmed, Lead, ReadFrom, ReadingMessage, Where
+from paxos_twisted.protocol.client import ANY_AGE, Read, Reply
+from paxos_twisted.replica.interfaces import Network
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 AGAIN_MS = 40
 """A question without an answer is repeated after this time, and to everybody."""
@@ -34,7 +34,7 @@ class Asked(Protocol):
     """Reads that came together."""
 
     age_ms: int
-    """As in `paxos_twisted.wire.client.Reads`."""
+    """As in `paxos_twisted.protocol.client.Reads`."""
     price: int
 
     @property

@@ -1,14 +1,15 @@
 """This node's snapshots: taken a little each tick, given to peers that lag, and fetched from one when this node lags.
 
-For the messages see `paxos_twisted.core.transfer`.
+For the messages see `paxos_twisted.consensus.state_transfer`.
 """
 
 from collections.abc import Callable
 
-from paxos_twisted.core.engine import Engine, OwnPart
-from paxos_twisted.core.records import SnapshotPiece, SnapshotTaken
-from paxos_twisted.core.replicated import Assembly, Picture, ReplicatedState, SnapshotError
-from paxos_twisted.core.transfer import (
+from paxos_twisted.common.limits import NODES_MAX, SHORT_LOG_BYTES, SNAPSHOT_ROOM_BYTES, Limits
+from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId, Slot
+from paxos_twisted.consensus.engine import Engine, OwnPart
+from paxos_twisted.consensus.records import SnapshotPiece, SnapshotTaken
+from paxos_twisted.consensus.state_transfer import (
     AVOID_MS,
     Incoming,
     SnapshotData,
@@ -17,11 +18,10 @@ from paxos_twisted.core.transfer import (
     SnapshotOffer,
     SnapshotRequest,
 )
-from paxos_twisted.limits import NODES_MAX, SHORT_LOG_BYTES, SNAPSHOT_ROOM_BYTES, Limits
-from paxos_twisted.replica.laggards import Laggards
-from paxos_twisted.replica.world import Disk, Network
+from paxos_twisted.replica.catch_up_throttle import Laggards
+from paxos_twisted.replica.interfaces import Disk, Network
 from paxos_twisted.replica.writes import Writes
-from paxos_twisted.types import NO_NODE, NO_SLOT, NodeId, Slot
+from paxos_twisted.statemachine.replicated_state import Assembly, Picture, ReplicatedState, SnapshotError
 
 UNSAVED_BYTES_MAX = 256 * 1024
 """With so many bytes of pieces on their way to the disk, the next piece waits: all that is written after them waits for

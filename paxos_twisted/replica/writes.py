@@ -3,10 +3,10 @@
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 
-from paxos_twisted.core.records import Bridge, Record, SnapshotPiece, SnapshotTaken, Truncated, size_of_values
-from paxos_twisted.core.standing import Standing
-from paxos_twisted.limits import LIMITS, Limits
-from paxos_twisted.replica.world import Disk
+from paxos_twisted.common.limits import LIMITS, Limits
+from paxos_twisted.consensus.node_metadata import Standing
+from paxos_twisted.consensus.records import Bridge, Record, SnapshotPiece, SnapshotTaken, Truncated, size_of_values
+from paxos_twisted.replica.interfaces import Disk
 
 _UNNUMBERED = frozenset({SnapshotPiece, SnapshotTaken, Truncated, Standing, Bridge})
 """All records but these have a number."""

@@ -18,10 +18,10 @@ from zlib import error as ZlibError
 
 import msgspec
 
-from paxos_twisted.core.engine import DecidedRun
-from paxos_twisted.portability import sync_file
+from paxos_twisted.common.portability import sync_file
+from paxos_twisted.common.types import Slot
+from paxos_twisted.consensus.engine import DecidedRun
 from paxos_twisted.storage.directory import sync_directory
-from paxos_twisted.types import Slot
 
 GONE: Final = 410
 """HTTP status: the node does not have these commands, or not any more."""
@@ -48,7 +48,7 @@ class Passage(msgspec.Struct, array_like=True, frozen=True, tag="passage"):
     """What was applied behind a slot."""
 
     log: str
-    """In which log that slot is, see `paxos_twisted.replica.tail`."""
+    """In which log that slot is, see `paxos_twisted.replica.log_tail`."""
     slot: Slot
     now_ms: int
     """When the node said so, by its monotonic clock."""

@@ -2,8 +2,8 @@
 
     length, Head | length, piece 0 | length, piece 1 | … | length, End
 
-The pieces are those of a snapshot (see `paxos_twisted.core.replicated`). A length has four bytes, big-endian. A node
-sends the stream as it is; `paxosctl backup` checks it and writes it down, compressed with gzip.
+The pieces are those of a snapshot (see `paxos_twisted.statemachine.replicated_state`). A length has four bytes,
+big-endian. A node sends the stream as it is; `paxosctl backup` checks it and writes it down, compressed with gzip.
 """
 
 import gzip
@@ -14,9 +14,9 @@ from zlib import error as ZlibError
 
 import msgspec
 
-from paxos_twisted.core.replicated import Picture, SnapshotError, StateDigest
-from paxos_twisted.formats import problem_of
-from paxos_twisted.types import Slot
+from paxos_twisted.common.format_version import problem_of
+from paxos_twisted.common.types import Slot
+from paxos_twisted.statemachine.replicated_state import Picture, SnapshotError, StateDigest
 
 RECORD_BYTES_MAX: Final = 64 * 1024 * 1024
 """A longer record is none of ours."""
@@ -30,7 +30,7 @@ class Head(msgspec.Struct, array_like=True, frozen=True, tag="paxos-twisted back
     """What a backup holds."""
 
     format: int
-    """See `paxos_twisted.formats`."""
+    """See `paxos_twisted.common.format_version`."""
     version: str
     """Of the program."""
     cluster: str
@@ -43,7 +43,7 @@ class Head(msgspec.Struct, array_like=True, frozen=True, tag="paxos-twisted back
     epoch: int = 0
     """How often the members had changed."""
     log: str = ""
-    """In which log that slot is, see `paxos_twisted.replica.tail`."""
+    """In which log that slot is, see `paxos_twisted.replica.log_tail`."""
     session_expiry: int = 0
     """With this, and …"""
     state_mib: int = 0

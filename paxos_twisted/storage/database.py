@@ -6,11 +6,11 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
 
-from paxos_twisted.core.records import SnapshotTaken
-from paxos_twisted.portability import SQLITE_DURABILITY_PRAGMAS
+from paxos_twisted.common.portability import SQLITE_DURABILITY_PRAGMAS
+from paxos_twisted.consensus.records import SnapshotTaken
+from paxos_twisted.storage.checksum import About, Last, Seal, unseal_about
 from paxos_twisted.storage.errors import RotError, StorageCorrupt
 from paxos_twisted.storage.recovery import Stored, StoredPiece
-from paxos_twisted.storage.seal import About, Last, Seal, unseal_about
 from paxos_twisted.storage.transaction import Transaction
 
 FULL_ERRORS = frozenset({errno.ENOSPC, errno.EDQUOT})

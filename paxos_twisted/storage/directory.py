@@ -11,16 +11,16 @@ from typing import NamedTuple
 
 import msgspec
 
-from paxos_twisted.core.records import SnapshotTaken
-from paxos_twisted.core.replicated import ReplicatedState, digest_of, pieces_of
-from paxos_twisted.core.standing import Standing
-from paxos_twisted.formats import NEWEST
-from paxos_twisted.limits import BALLAST_BYTES, BALLAST_STEP_BYTES
-from paxos_twisted.portability import preallocate, read_inode_generation, sync_file
+from paxos_twisted.common.format_version import NEWEST
+from paxos_twisted.common.limits import BALLAST_BYTES, BALLAST_STEP_BYTES
+from paxos_twisted.common.portability import preallocate, read_inode_generation, sync_file
+from paxos_twisted.common.types import NodeId
+from paxos_twisted.consensus.node_metadata import Standing
+from paxos_twisted.consensus.records import SnapshotTaken
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, digest_of, pieces_of
 from paxos_twisted.storage import database
+from paxos_twisted.storage.checksum import Last, Seal, seal_about
 from paxos_twisted.storage.errors import RotError, StorageCorrupt, StoreLocked, StoreNotEmpty
-from paxos_twisted.storage.seal import Last, Seal, seal_about
-from paxos_twisted.types import NodeId
 
 DATABASE = "node.db"
 WAL = "node.db-wal"
@@ -34,7 +34,7 @@ class FirstState(NamedTuple):
     taken: SnapshotTaken
     pieces: Sequence[bytes]
     format: int = NEWEST
-    """See `paxos_twisted.formats`."""
+    """See `paxos_twisted.common.format_version`."""
 
 
 def first_state(state: ReplicatedState) -> FirstState:

@@ -12,7 +12,8 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from paxos_twisted.core.records import (
+from paxos_twisted.common.stdio import standard_streams
+from paxos_twisted.consensus.records import (
     Cell,
     Chosen,
     Decisions,
@@ -28,12 +29,11 @@ from paxos_twisted.core.records import (
     Vowed,
 )
 from paxos_twisted.storage import database
+from paxos_twisted.storage.checksum import Seal
 from paxos_twisted.storage.directory import DATABASE, WAL, owner_of
 from paxos_twisted.storage.errors import RotError, StorageCorrupt, StoreError
-from paxos_twisted.storage.examine import examine, open_log
 from paxos_twisted.storage.recovery import slots_of
-from paxos_twisted.storage.seal import Seal
-from paxos_twisted.streams import standard_streams
+from paxos_twisted.storage.verify import examine, open_log
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

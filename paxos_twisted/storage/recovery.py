@@ -17,14 +17,14 @@ from typing import NamedTuple
 
 import msgspec
 
-from paxos_twisted.core.records import Bridge, Entered, Header, LogRecord, SnapshotTaken, is_about_views
-from paxos_twisted.core.replicated import ReplicatedState, SnapshotError, digest_of, replay
-from paxos_twisted.core.standing import Standing
-from paxos_twisted.limits import LIMITS, Limits
+from paxos_twisted.common.limits import LIMITS, Limits
+from paxos_twisted.common.types import NO_ROUND, NO_SLOT, Slot
+from paxos_twisted.consensus.node_metadata import Standing
+from paxos_twisted.consensus.records import Bridge, Entered, Header, LogRecord, SnapshotTaken, is_about_views
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotError, digest_of, replay
+from paxos_twisted.storage.checksum import Last, Seal
 from paxos_twisted.storage.errors import RotError, StorageCorrupt
-from paxos_twisted.storage.seal import Last, Seal
 from paxos_twisted.storage.truncation import Prefix
-from paxos_twisted.types import NO_ROUND, NO_SLOT, Slot
 
 
 class StoredPiece(msgspec.Struct, frozen=True, gc=False):

@@ -21,8 +21,9 @@ from threading import Thread
 from time import monotonic, time_ns
 from typing import NamedTuple
 
-from paxos_twisted.core.records import Record, SnapshotPiece, size_of_values
-from paxos_twisted.limits import COMMIT_BYTES_MAX, DISK_FULL_BYTES, DISK_RESERVE_BYTES, LIMITS, PIECE_READS_MAX
+from paxos_twisted.common.limits import COMMIT_BYTES_MAX, DISK_FULL_BYTES, DISK_RESERVE_BYTES, LIMITS, PIECE_READS_MAX
+from paxos_twisted.common.types import NodeId, Slot
+from paxos_twisted.consensus.records import Record, SnapshotPiece, size_of_values
 from paxos_twisted.storage import database
 from paxos_twisted.storage.directory import (
     DATABASE,
@@ -37,11 +38,10 @@ from paxos_twisted.storage.directory import (
     take_ballast,
 )
 from paxos_twisted.storage.errors import StoreMissing, StoreOverflow
-from paxos_twisted.storage.examine import check_terms, examine, open_log
 from paxos_twisted.storage.metrics import StoreMetrics
 from paxos_twisted.storage.recovery import Recovered
 from paxos_twisted.storage.transaction import Planner, Transaction, Write
-from paxos_twisted.types import NodeId, Slot
+from paxos_twisted.storage.verify import check_terms, examine, open_log
 
 RETRY_S = 0.25
 """A full disk is tried again this often."""

@@ -6,7 +6,9 @@ Numbering, sealing and truncation are decided here; SQLite only sees the result.
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple, get_args
 
-from paxos_twisted.core.records import (
+from paxos_twisted.common.types import Slot
+from paxos_twisted.consensus.node_metadata import Standing
+from paxos_twisted.consensus.records import (
     Bridge,
     LogRecord,
     Record,
@@ -15,10 +17,8 @@ from paxos_twisted.core.records import (
     Truncated,
     size_of_values,
 )
-from paxos_twisted.core.standing import Standing
+from paxos_twisted.storage.checksum import Last, Seal, seal_about
 from paxos_twisted.storage.recovery import Recovered
-from paxos_twisted.storage.seal import Last, Seal, seal_about
-from paxos_twisted.types import Slot
 
 LOG_RECORDS = frozenset(get_args(LogRecord))
 """The types of records that get a number."""
@@ -68,7 +68,7 @@ class Transaction:
         """Delete the rows up to this number; 0: none."""
         self.delete_pieces: list[tuple[Slot, int]] = []
         self.last = b""
-        """Says how far the log goes after it, see `paxos_twisted.storage.seal.Last`."""
+        """Says how far the log goes after it, see `paxos_twisted.storage.checksum.Last`."""
         self.size = 0
 
     @property

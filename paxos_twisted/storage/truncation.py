@@ -7,9 +7,9 @@ far is kept per block of rows, not per row.
 
 from collections import deque
 
-from paxos_twisted.core.records import Header
-from paxos_twisted.limits import LIMITS, TRUNCATE_BYTES
-from paxos_twisted.types import NO_SLOT, Slot
+from paxos_twisted.common.limits import LIMITS, TRUNCATE_BYTES
+from paxos_twisted.common.types import NO_SLOT, Slot
+from paxos_twisted.consensus.records import Header
 
 
 class _Block:

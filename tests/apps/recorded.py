@@ -27,9 +27,9 @@ from paxos_twisted.apps.bank import state_machine as bank  # noqa: E402
 from paxos_twisted.apps.chat import state_machine as chat  # noqa: E402
 from paxos_twisted.apps.kv import state_machine as kv  # noqa: E402
 from paxos_twisted.apps.registry import APPLICATIONS, WITH_PROGRAM  # noqa: E402
-from paxos_twisted.core.command import Command, Series  # noqa: E402
-from paxos_twisted.core.replicated import ReplicatedState, digest_of, pieces_of  # noqa: E402
-from paxos_twisted.types import ClientId, Slot  # noqa: E402
+from paxos_twisted.common.types import ClientId, Slot  # noqa: E402
+from paxos_twisted.protocol.command import Command, Series  # noqa: E402
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, digest_of, pieces_of  # noqa: E402
 
 LOGS: Final = Path(__file__).parent / "recorded"
 COMMANDS: Final = 1000

@@ -14,7 +14,7 @@ ROOT = Path(__file__).parents[2] / "paxos_twisted"
 MODULES = [
     *sorted(str(file.relative_to(ROOT)) for file in ROOT.glob("apps/*/state_machine.py")),
     *(f"apps/{name}.py" for name in ("names",)),
-    *(f"core/{name}.py" for name in ("replicated", "sessions", "table")),
+    *(f"statemachine/{name}.py" for name in ("replicated_state", "sessions", "table")),
 ]
 
 LETTERS = {
@@ -32,7 +32,7 @@ ALLOWED = {
     ("apps/bank/state_machine.py", "frozenset"),  # the same
     ("apps/bank/state_machine.py", "text"),  # the names of rights: with numbers …
     ("apps/kv/state_machine.py", "text"),  # … and with keys, as they are
-    ("core/replicated.py", "text"),  # of assertions
+    ("statemachine/replicated_state.py", "text"),  # of assertions
 }
 
 

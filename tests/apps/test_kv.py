@@ -27,9 +27,10 @@ from paxos_twisted.apps.kv.state_machine import (
     Value,
 )
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted.core.application import Footprint
-from paxos_twisted.core.command import Command
-from paxos_twisted.core.replicated import (
+from paxos_twisted.common.types import ClientId, Slot
+from paxos_twisted.protocol.command import Command
+from paxos_twisted.statemachine.application import Footprint
+from paxos_twisted.statemachine.replicated_state import (
     ReplicatedState,
     SnapshotError,
     UnsupportedCommandError,
@@ -37,7 +38,6 @@ from paxos_twisted.core.replicated import (
     pieces_of,
     replay,
 )
-from paxos_twisted.types import ClientId, Slot
 
 KEYS = st.text(st.sampled_from("ab/\u00e9"), max_size=4)
 VALUES = st.binary(max_size=3)

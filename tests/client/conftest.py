@@ -3,7 +3,8 @@
 from collections.abc import Iterator
 
 import pytest
-from client_stage import Stage
+
+from tests.client.harness import Stage
 
 
 @pytest.fixture

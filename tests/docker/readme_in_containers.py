@@ -17,7 +17,8 @@ from urllib.parse import quote
 
 import pexpect
 import pytest
-from podman_host import ROOT, UID, PodmanHost, find_compose, finish, import_images, start_host, wait_until
+
+from tests.docker.podman_host import ROOT, UID, PodmanHost, find_compose, finish, import_images, start_host, wait_until
 
 pytestmark = pytest.mark.integration
 

@@ -5,9 +5,9 @@ import multiprocessing
 import tempfile
 from pathlib import Path
 
-from golden import HERE, programs, shapes, simulated
-from paxos_twisted.lab.simulator.mutants import MUTANTS
-from paxos_twisted.lab.simulator.scenarios import SCENARIOS
+from paxos_twisted_lab.simulator.mutants import MUTANTS
+from paxos_twisted_lab.simulator.scenarios import SCENARIOS
+from tests.golden import HERE, programs, shapes, simulated
 
 
 def main() -> None:
@@ -19,7 +19,7 @@ def main() -> None:
     (HERE / "programs.json").write_text(json.dumps(found, indent=1) + "\n")
     with multiprocessing.Pool() as pool:
         for file, line, names in (
-            ("worlds.txt", simulated.line_of_world, simulated.WORLDS),
+            ("swarm.txt", simulated.line_of_world, simulated.WORLDS),
             ("scenarios.txt", simulated.line_of_scenario, SCENARIOS),
             ("mutants.txt", simulated.line_of_mutant, MUTANTS),
         ):

@@ -5,10 +5,9 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-import calm
-
-from golden.shapes import shape_of_output
-from paxos_twisted.lab.local.cluster import LocalCluster
+from paxos_twisted_lab.local.cluster import LocalCluster
+from tests import relaxed_timeouts
+from tests.golden.shapes import shape_of_output
 
 CALLS = [
     "bankclient balance 17",
@@ -60,7 +59,7 @@ def observed(folder: Path) -> dict[str, Any]:
 def _observed(folder: Path, f: int, calls: list[str]) -> dict[str, Any]:
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PAXOS_") or "TEST" in name}
     folder.mkdir()
-    with LocalCluster.create(folder, f=f, application=folder.name, more=calm.STEADY) as cluster:
+    with LocalCluster.create(folder, f=f, application=folder.name, more=relaxed_timeouts.STEADY) as cluster:
         environment |= {"PAXOS_CONFIG": str(cluster.config_path), "PAXOS_OUTPUT": "json"}
         cluster.start()
         cluster.wait_ready()
@@ -68,7 +67,7 @@ def _observed(folder: Path, f: int, calls: list[str]) -> dict[str, Any]:
         for call in calls:
             program, *words = call.split()
             done = subprocess.run(
-                [*calm.program(program), *words],
+                [*relaxed_timeouts.program(program), *words],
                 cwd=folder, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False,
             )  # fmt: skip
             found[call] = {"exit": done.returncode, "stdout": shape_of_output(done.stdout)}

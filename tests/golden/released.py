@@ -1,8 +1,9 @@
-"""Small clusters as a release leaves them behind: `PYTHONPATH=tests python -m golden.released`, once for each release.
+"""Small clusters as a release leaves them behind: `python -m tests.golden.released`, once for each release.
 
 For each engine one archive with the configuration, the data of node 1 (a snapshot, and commands behind it), a backup,
 one message of each kind that nodes send, and the `conversations` that node 1 has from there on. Later versions have to
-understand all that. [paxos_twisted/formats.py] Each kind of frame of clients is in `tests/wire/test_wire.py`.
+understand all that. [paxos_twisted/common/format_version.py] Each kind of frame of clients is in
+`tests/protocol/test_message_encoding.py`.
 """
 
 import shutil
@@ -16,8 +17,15 @@ from unittest.mock import patch
 
 import msgspec
 
-from golden import HERE
-from golden.conversations import (
+from paxos_twisted.admin.admin_client import who_leads
+from paxos_twisted.common.types import NodeId
+from paxos_twisted.consensus.registry import ENGINES
+from paxos_twisted_lab.local.cluster import LocalCluster
+from paxos_twisted_lab.simulator.network import SimNetwork
+from paxos_twisted_lab.simulator.swarm import World, run_seed
+from tests.golden import HERE
+from tests.golden.simulated import SEEDS
+from tests.golden.transcripts import (
     ACCOUNT,
     ONE,
     Pages,
@@ -30,13 +38,6 @@ from golden.conversations import (
     tapped,
     until,
 )
-from golden.simulated import SEEDS
-from paxos_twisted.core.registry import ENGINES
-from paxos_twisted.lab.local.cluster import LocalCluster
-from paxos_twisted.lab.simulator.network import SimNetwork
-from paxos_twisted.lab.simulator.swarm import World, run_seed
-from paxos_twisted.observe.node_api import who_leads
-from paxos_twisted.types import NodeId
 
 RELEASES = HERE / "released"
 VERSION = "0.2.0"

@@ -6,16 +6,16 @@ from typing import Any
 
 import click
 import msgspec
-from paxos_twisted_client.auctionclient import cli as auctionclient
-from paxos_twisted_client.bankclient import cli as bankclient
-from paxos_twisted_client.chatclient import cli as chatclient
-from paxos_twisted_client.kvclient import cli as kvclient
-from paxos_twisted_client.paxosclient import cli as paxosclient
 
-from paxos_twisted.ctl.main import cli as paxosctl
-from paxos_twisted.lab.commands.main import cli as paxoscluster
-from paxos_twisted.lab.simulator.main import cli as paxossim
-from paxos_twisted.node.options import Options
+from paxos_twisted.cli.main import cli as paxosctl
+from paxos_twisted.server.options import Options
+from paxos_twisted_client.cli.auctionclient import cli as auctionclient
+from paxos_twisted_client.cli.bankclient import cli as bankclient
+from paxos_twisted_client.cli.chatclient import cli as chatclient
+from paxos_twisted_client.cli.kvclient import cli as kvclient
+from paxos_twisted_client.cli.paxosclient import cli as paxosclient
+from paxos_twisted_lab.commands.main import cli as paxoscluster
+from paxos_twisted_lab.simulator.main import cli as paxossim
 
 PROGRAMS: dict[str, click.Command] = {
     "auctionclient": auctionclient,

@@ -3,15 +3,15 @@
 from collections.abc import Callable
 from functools import cache
 
-from golden import HERE
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted.lab.simulator.mutants import MUTANTS
-from paxos_twisted.lab.simulator.mutation import hunt
-from paxos_twisted.lab.simulator.scenario import Scenario, run_scenario
-from paxos_twisted.lab.simulator.scenarios import SCENARIOS
-from paxos_twisted.lab.simulator.subjects import SUBJECTS
-from paxos_twisted.lab.simulator.swarm import Run, World, run_seed
-from paxos_twisted.lab.simulator.trace import Trace
+from paxos_twisted_lab.simulator.adapters import SUBJECTS
+from paxos_twisted_lab.simulator.mutants import MUTANTS
+from paxos_twisted_lab.simulator.mutation import hunt
+from paxos_twisted_lab.simulator.scenario import Scenario, run_scenario
+from paxos_twisted_lab.simulator.scenarios import SCENARIOS
+from paxos_twisted_lab.simulator.swarm import Run, World, run_seed
+from paxos_twisted_lab.simulator.trace import Trace
+from tests.golden import HERE
 
 SEEDS = range(910_000, 910_008)
 """Of each world."""

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from golden import HERE, programs, shapes
+from tests.golden import HERE, programs, shapes
 
 
 @pytest.mark.parametrize("program", [*shapes.PROGRAMS, "paxosnode"])

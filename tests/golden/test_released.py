@@ -8,15 +8,15 @@ import pytest
 from click.testing import CliRunner
 from msgspec.msgpack import Decoder, decode, encode
 
-from golden import conversations
-from golden.conversations import ONE, Asked, Pages, Turn, balance, learn, parts_of, played, rescued, running, until
-from golden.released import PAID, RELEASES
 from paxos_twisted.apps.bank.state_machine import BALANCE, BankOp
+from paxos_twisted.cli import main
+from paxos_twisted.cli.force_new_cluster import read_rest
 from paxos_twisted.config.config import Config, load
-from paxos_twisted.ctl import main
-from paxos_twisted.ctl.rescue import read_rest
-from paxos_twisted.lab.local.ports import free_ports
-from paxos_twisted.node.assemble import message_type
+from paxos_twisted.server.assemble import message_type
+from paxos_twisted_lab.local.ports import free_ports
+from tests.golden import transcripts
+from tests.golden.released import PAID, RELEASES
+from tests.golden.transcripts import ONE, Asked, Pages, Turn, balance, learn, parts_of, played, rescued, running, until
 
 
 @pytest.fixture(params=sorted(RELEASES.glob("*/*")), ids=lambda path: f"{path.parent.name}-{path.stem}")
@@ -55,7 +55,7 @@ def test_each_message_of_a_release_is_read_and_said_alike(released: Config, tmp_
     read = Decoder(message_type(released)).decode
     for name, payload in decode((tmp_path / "messages").read_bytes()).items():
         assert type(read(payload)).__name__ == name
-        assert conversations.begins_with(decode(encode(read(payload))), decode(payload))
+        assert transcripts.begins_with(decode(encode(read(payload))), decode(payload))
 
 
 @pytest.mark.integration
@@ -73,7 +73,7 @@ def test_a_node_answers_clients_and_learners_of_a_release(released: Config, conf
         assert learn(config, pages, lambda: play(client)) == 3
     recorded = decode((tmp_path / "learner").read_bytes(), type=Asked)
     for (path, _, new), (_, _, old) in zip(pages.asked, recorded, strict=True):
-        assert not list(conversations.unfit(parts_of(path, new), parts_of(path, old), path))
+        assert not list(transcripts.unfit(parts_of(path, new), parts_of(path, old), path))
 
 
 def test_a_learner_catches_up_with_a_node_of_a_release(released: Config, tmp_path: Path) -> None:

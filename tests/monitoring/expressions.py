@@ -5,14 +5,14 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import yaml
-from paxos_twisted_client.exposition import BenchMetrics
 from prometheus_client import CollectorRegistry
 
 from grafana import queries
 from grafana.__main__ import HERE
 from grafana.layout import FOLDER
-from paxos_twisted.observe.families import Source
-from paxos_twisted.observe.metrics import catalogue, new_registry
+from paxos_twisted.observability.metric_types import Source
+from paxos_twisted.observability.metrics import catalogue, new_registry
+from paxos_twisted_client.cli.metrics import BenchMetrics
 from prometheus.__main__ import FOLDER as RULES
 from prometheus.recording import RECORDINGS
 
@@ -70,7 +70,7 @@ def of_rules(key: str) -> list[Expression]:
 
 
 TARGET_LABELS = frozenset({"cluster", "node", "instance", "job"})
-"""Of everything that is scraped, see paxos_twisted/ctl/targets.py."""
+"""Of everything that is scraped, see paxos_twisted/cli/prometheus_sd.py."""
 
 
 def known() -> dict[str, dict[str, tuple[str, ...] | None]]:

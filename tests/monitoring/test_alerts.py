@@ -5,10 +5,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from promtool_lab import Lab, check_alerts, firing
 
 from prometheus.alerts import ALERTS
 from prometheus.thresholds import BACKUP_AGE_S, LAG_SLOTS, MACHINES, TRIAL_AGE_S
+from tests.monitoring.promtool_lab import Lab, check_alerts, firing
 
 NODE_2 = {"cluster": "lab", "node": "2"}
 

@@ -11,15 +11,15 @@ from typing import NamedTuple
 from urllib.parse import quote
 
 import pytest
-from calm import STEADY, program
-from expressions import DASHBOARDS, Expression, load, of_dashboards, of_rules
-from live_prometheus import Prometheus, running, until
 
-from paxos_twisted.lab.local.cluster import LocalCluster
-from paxos_twisted.lab.local.ports import free_ports
+from paxos_twisted_lab.local.cluster import LocalCluster
+from paxos_twisted_lab.local.ports import free_ports
 from prometheus.recording import DEGRADED, HEALTH, HEALTHY, LEADER, NODE_UP
 from prometheus.servers import targets
 from prometheus.thresholds import JOB
+from tests.monitoring.expressions import DASHBOARDS, Expression, load, of_dashboards, of_rules
+from tests.monitoring.live_prometheus import Prometheus, running, until
+from tests.relaxed_timeouts import STEADY, program
 
 pytestmark = pytest.mark.integration
 

@@ -9,13 +9,13 @@ from contextlib import ExitStack
 from typing import NamedTuple
 
 import pytest
-from calm import STEADY, program
-from expressions import Expression, of_dashboards, of_rules
-from live_prometheus import Prometheus, running, until
 
-from paxos_twisted.lab.local.cluster import LocalCluster
+from paxos_twisted_lab.local.cluster import LocalCluster
 from prometheus.recording import HEALTH, HEALTHY
 from prometheus.servers import targets
+from tests.monitoring.expressions import Expression, of_dashboards, of_rules
+from tests.monitoring.live_prometheus import Prometheus, running, until
+from tests.relaxed_timeouts import STEADY, program
 
 pytestmark = pytest.mark.integration
 

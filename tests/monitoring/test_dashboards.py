@@ -8,15 +8,15 @@ from typing import Any
 
 import pytest
 import yaml
-from expressions import DASHBOARDS, Json, load, panels
 
 from grafana.__main__ import HERE, generated
+from grafana.definitions import PAGES
 from grafana.layout import COLUMNS, FOLDER, Page, dashboard, section, shelf
-from grafana.looks import LABEL_COLOURS
-from grafana.pages import PAGES
+from grafana.panel_types import LABEL_COLOURS
 from grafana.panels import CPU
 from grafana.sdk import JSONEncoder, model, register_default_plugins
-from paxos_twisted.observe.metrics import OUTCOMES
+from paxos_twisted.observability.metrics import OUTCOMES
+from tests.monitoring.expressions import DASHBOARDS, Json, load, panels
 
 ROOT = HERE.parent
 

@@ -2,10 +2,10 @@
 
 import pytest
 import yaml
-from expressions import Expression, known, of_dashboards, of_rules
-from promql_names import Selector, named
 
 from prometheus.__main__ import FOLDER
+from tests.monitoring.expressions import Expression, known, of_dashboards, of_rules
+from tests.monitoring.promql_names import Selector, named
 
 KNOWN = known()
 

@@ -4,7 +4,6 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from promtool_lab import Lab, check_values
 
 from prometheus.recording import (
     DEGRADED,
@@ -18,6 +17,7 @@ from prometheus.recording import (
     MEMBERS,
     NODES_UP,
 )
+from tests.monitoring.promtool_lab import Lab, check_values
 
 
 def healthy(lab: Lab) -> None:

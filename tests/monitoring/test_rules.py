@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from paxos_twisted.authority import issue
+from paxos_twisted.security.ca import issue
 from prometheus.__main__ import FOLDER, generated
 from prometheus.alerts import ALERTS, RUNBOOKS
 from prometheus.recording import RECORDINGS

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 import yaml
 
+from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.certificates import make_certificates
-from paxos_twisted.lab.local import upkeep
-from paxos_twisted.lab.local.cluster import LocalCluster
-from paxos_twisted.types import NodeId
+from paxos_twisted_lab.local import maintenance
+from paxos_twisted_lab.local.cluster import LocalCluster
 from prometheus.servers import MissingProgram, program, prometheus
 
 pytestmark = pytest.mark.integration
@@ -30,7 +30,7 @@ def test_the_targets_follow_the_members(tmp_path: Path) -> None:
         old.write_text(yaml.safe_dump({**settings, "nodes": settings["nodes"][:1]}))
         cluster.start()
         cluster.wait_ready()
-        upkeep.leave(cluster, [two, NodeId(3)])
+        maintenance.leave(cluster, [two, NodeId(3)])
         with prometheus(tmp_path, {}, certs=certs) as server:
 
             def scrapes(*nodes: str) -> bool:
@@ -43,9 +43,9 @@ def test_the_targets_follow_the_members(tmp_path: Path) -> None:
                 try:
                     cluster.until(lambda: scrapes("1"), 60, "node 1 is not scraped")
                     cluster.start()
-                    upkeep.join(cluster)
+                    maintenance.join(cluster)
                     cluster.until(lambda: len(server.now("up == 1")) == 3, 60, "the new nodes are not scraped")
-                    upkeep.leave(cluster, [one, two])
+                    maintenance.leave(cluster, [one, two])
                     cluster.until(lambda: scrapes("3"), 60, "nodes that have left are scraped")
                 finally:
                     follower.kill()

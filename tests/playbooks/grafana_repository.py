@@ -1,4 +1,4 @@
-"""A signed apt repository that serves `grafana_stand_in.py` as the `grafana` package."""
+"""A signed apt repository that serves `fake_grafana.py` as the `grafana` package."""
 
 import subprocess
 import tempfile
@@ -46,7 +46,7 @@ def serve_repository(directory: Path, address: str) -> Iterator[str]:
         "DEBIAN/control": CONTROL,
         "DEBIAN/postinst": POSTINST,
         "lib/systemd/system/grafana-server.service": UNIT,
-        "usr/share/grafana/bin/grafana": Path(__file__).with_name("grafana_stand_in.py").read_text(),
+        "usr/share/grafana/bin/grafana": Path(__file__).with_name("fake_grafana.py").read_text(),
     }
     for name, text in files.items():
         path = directory / "package" / name

@@ -12,8 +12,9 @@ from typing import Any
 
 import pytest
 import yaml
-from test_inventory_checks import ANSIBLE, paxos
-from test_playbooks import program, run
+
+from tests.playbooks.test_inventory_checks import ANSIBLE, paxos
+from tests.playbooks.test_playbooks import program, run
 
 pytestmark = pytest.mark.ansible
 

@@ -4,7 +4,8 @@ import configparser
 from pathlib import Path
 
 import pytest
-from test_playbooks import ANSIBLE, PLAYBOOKS, program, read, run
+
+from tests.playbooks.test_playbooks import ANSIBLE, PLAYBOOKS, program, read, run
 
 ROOT = ANSIBLE.parent
 

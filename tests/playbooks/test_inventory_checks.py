@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import yaml
 
-from paxos_twisted.address import parse_address
+from paxos_twisted.common.address import parse_address
 
 ANSIBLE = Path(__file__).resolve().parents[2] / "ansible"
 

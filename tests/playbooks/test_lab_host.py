@@ -6,8 +6,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from test_inventory_checks import ANSIBLE
 from virtual import host
+
+from tests.playbooks.test_inventory_checks import ANSIBLE
 
 # Two labs are routed through the host. Only the first is exempted from the policy; the second acts as the internet.
 FORWARDING_SCRIPT = """

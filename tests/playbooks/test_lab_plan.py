@@ -3,9 +3,10 @@
 from pathlib import Path
 
 import pytest
-from test_inventory_checks import ANSIBLE, load
 from virtual import host
 from virtual.plan import NODES_MAX, Lab, LabError
+
+from tests.playbooks.test_inventory_checks import ANSIBLE, load
 
 
 def test_three_nodes_and_a_monitor() -> None:

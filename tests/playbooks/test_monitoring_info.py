@@ -6,7 +6,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from test_inventory_checks import load
+
+from tests.playbooks.test_inventory_checks import load
 
 ANSIBLE = Path(__file__).resolve().parents[2] / "ansible"
 

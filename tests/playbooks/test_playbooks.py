@@ -13,17 +13,17 @@ from typing import Any, get_args
 
 import pytest
 import yaml
-from paxos_twisted_client.form import Form
-from test_inventory_checks import load
 
-from paxos_twisted.apps.auction.words import AuctionSide
-from paxos_twisted.apps.bank.words import BankSide
-from paxos_twisted.apps.chat.words import ChatSide
-from paxos_twisted.apps.kv.words import KvSide
+from paxos_twisted.apps.auction.cli import AuctionSide
+from paxos_twisted.apps.bank.cli import BankSide
+from paxos_twisted.apps.chat.cli import ChatSide
+from paxos_twisted.apps.cli import ClientSide
+from paxos_twisted.apps.kv.cli import KvSide
 from paxos_twisted.apps.registry import APPLICATIONS, WITH_PROGRAM
-from paxos_twisted.apps.words import ClientSide
-from paxos_twisted.config.cluster_file import ClusterFile, keys_of
 from paxos_twisted.config.reference import every_key
+from paxos_twisted.config.schema import ClusterFile, keys_of
+from paxos_twisted_client.cli.command_parser import Form
+from tests.playbooks.test_inventory_checks import load
 
 ANSIBLE = Path(__file__).resolve().parents[2] / "ansible"
 ROLES = sorted(path.name for path in (ANSIBLE / "roles").iterdir())

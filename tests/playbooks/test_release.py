@@ -3,7 +3,7 @@
 import zipfile
 from pathlib import Path
 
-from test_inventory_checks import ANSIBLE, load
+from tests.playbooks.test_inventory_checks import ANSIBLE, load
 
 
 def test_the_commands_of_a_release_are_those_of_its_wheel(tmp_path: Path) -> None:

@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 import yaml
-from test_playbooks import ANSIBLE, program, run
+
+from tests.playbooks.test_playbooks import ANSIBLE, program, run
 
 
 @pytest.mark.ansible

@@ -30,21 +30,21 @@ from urllib.parse import urlencode
 
 import msgspec
 import pytest
-from grafana_repository import serve_repository
-from monitoring.expressions import of_dashboards
-from paxos_twisted_client import connect
-from test_inventory_checks import load
 from virtual import host, image, machine, network
 from virtual.main import _traces
 from virtual.plan import Lab, LabError
 
+from paxos_twisted.common.format_version import NEWEST
+from paxos_twisted.common.types import NodeId
 from paxos_twisted.config import config
 from paxos_twisted.config.certificates import make_certificates
-from paxos_twisted.formats import NEWEST
-from paxos_twisted.lab.local.cluster import LocalCluster
-from paxos_twisted.types import NodeId
-from paxos_twisted.wire.frames import frame
-from paxos_twisted.wire.handshake import PROTOCOL_VERSION, ClientHello, PeerHello, Rejected
+from paxos_twisted.protocol.frames import frame
+from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, PeerHello, Rejected
+from paxos_twisted_client import connect
+from paxos_twisted_lab.local.cluster import LocalCluster
+from tests.monitoring.expressions import of_dashboards
+from tests.playbooks.grafana_repository import serve_repository
+from tests.playbooks.test_inventory_checks import load
 
 ANSIBLE = Path(__file__).resolve().parents[2] / "ansible"
 
@@ -135,10 +135,10 @@ def versions(run: Run, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ver
         place.parent.mkdir(parents=True, exist_ok=True)
         (shutil.copytree if (ANSIBLE.parent / name).is_dir() else shutil.copy2)(ANSIBLE.parent / name, place)
     with (folder / "next/paxos_twisted/__init__.py").open("a") as file:
-        file.write("\nfrom paxos_twisted.lab.next_version import pretend\npretend()\n")
+        file.write("\nfrom paxos_twisted_lab.next_version import pretend\npretend()\n")
     # Disable request deduplication, so that retried commands are applied twice and failover_test.yml must fail.
-    with (folder / "broken/paxos_twisted/node/options.py").open("a") as file:
-        file.write("\nfrom paxos_twisted.lab.simulator.mutants import MUTANTS\n")
+    with (folder / "broken/paxos_twisted/server/options.py").open("a") as file:
+        file.write("\nfrom paxos_twisted_lab.simulator.mutants import MUTANTS\n")
         file.write("MUTANTS['no-session-table'].patch(setattr)\n")
 
     def build(source: Path) -> tuple[str, ...]:

@@ -9,22 +9,22 @@ import msgspec
 import pytest
 
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, WITHDRAW, Bank, BankOp, BankSeries
-from paxos_twisted.core.command import Command, Series
-from paxos_twisted.core.engine import DecidedRun, DiskState, LinkState
-from paxos_twisted.core.epaxos.replica import EPaxos
-from paxos_twisted.core.epaxos.settings import Settings as EPaxosSettings
-from paxos_twisted.core.events import ApplicationFailed, Event
-from paxos_twisted.core.multipaxos import MultiPaxos, Settings
-from paxos_twisted.core.multipaxos.messages import Accept, HeartbeatReply, HeartbeatRequest, Learn, Promise
-from paxos_twisted.core.records import Record, SnapshotPiece, SnapshotTaken, Voted
-from paxos_twisted.core.replicated import ReplicatedState
-from paxos_twisted.core.transfer import SlowDown
-from paxos_twisted.limits import DISK_RESERVE_BYTES, LIMITS, ORDERS_ROOM_BYTES, PRICE_FOR_LITTLE, Limits
-from paxos_twisted.replica import intake as intake_module
+from paxos_twisted.common.limits import DISK_RESERVE_BYTES, LIMITS, ORDERS_ROOM_BYTES, PRICE_FOR_LITTLE, Limits
+from paxos_twisted.common.types import ClientId, NodeId, Slot
+from paxos_twisted.consensus.engine import DecidedRun, DiskState, LinkState
+from paxos_twisted.consensus.epaxos.replica import EPaxos
+from paxos_twisted.consensus.epaxos.settings import Settings as EPaxosSettings
+from paxos_twisted.consensus.events import ApplicationFailed, Event
+from paxos_twisted.consensus.multipaxos import MultiPaxos, Settings
+from paxos_twisted.consensus.multipaxos.messages import Accept, HeartbeatReply, HeartbeatRequest, Learn, Promise
+from paxos_twisted.consensus.records import Record, SnapshotPiece, SnapshotTaken, Voted
+from paxos_twisted.consensus.state_transfer import SlowDown
+from paxos_twisted.protocol.client import Answer, Answers, NoLeader, Redirect, Refused, Reply, Unknown, reply_to
+from paxos_twisted.protocol.command import Command, Series
+from paxos_twisted.replica import proposal_queue as intake_module
 from paxos_twisted.replica.driver import SLOW_MS, TICK_MS, Driver
-from paxos_twisted.replica.reception import RETRY_AFTER_MS
-from paxos_twisted.types import ClientId, NodeId, Slot
-from paxos_twisted.wire.client import Answer, Answers, NoLeader, Redirect, Refused, Reply, Unknown, reply_to
+from paxos_twisted.replica.request_handler import RETRY_AFTER_MS
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 MEMBERS = (NodeId(1), NodeId(2), NodeId(3))
 CLIENT = ClientId(77)

@@ -7,12 +7,12 @@ import msgspec
 
 from paxos_twisted.apps.auction.state_machine import AuctionHouse, AuctionOp, Bid, Close, Remove, Start
 from paxos_twisted.apps.bank.state_machine import Bank
-from paxos_twisted.core.command import Command
-from paxos_twisted.core.replicated import ReplicatedState
-from paxos_twisted.limits import LIMITS
-from paxos_twisted.replica.agreed_time import AgreedTime
+from paxos_twisted.common.limits import LIMITS
+from paxos_twisted.common.types import ClientId
+from paxos_twisted.protocol.command import Command
+from paxos_twisted.replica.cluster_clock import AgreedTime
 from paxos_twisted.replica.proposer_time import DUE_AGAIN_MS, DUE_EVERY_MS, ProposerTime
-from paxos_twisted.types import ClientId
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 _decode = msgspec.msgpack.Decoder(Command[AuctionOp]).decode
 

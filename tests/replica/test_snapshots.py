@@ -9,17 +9,17 @@ import msgspec
 import pytest
 
 from paxos_twisted.apps.kv.state_machine import KeyValueStore, Put
-from paxos_twisted.core.command import Command
-from paxos_twisted.core.multipaxos import MultiPaxos, Settings
-from paxos_twisted.core.records import Bridge, Record, SnapshotPiece, SnapshotTaken
-from paxos_twisted.core.replicated import ReplicatedState
-from paxos_twisted.core.standing import Standing
-from paxos_twisted.core.transfer import SnapshotRequest
-from paxos_twisted.limits import LIMITS, SNAPSHOT_ROOM_BYTES, Limits
+from paxos_twisted.common.limits import LIMITS, SNAPSHOT_ROOM_BYTES, Limits
+from paxos_twisted.common.types import ClientId, NodeId, Slot
+from paxos_twisted.consensus.multipaxos import MultiPaxos, Settings
+from paxos_twisted.consensus.node_metadata import Standing
+from paxos_twisted.consensus.records import Bridge, Record, SnapshotPiece, SnapshotTaken
+from paxos_twisted.consensus.state_transfer import SnapshotRequest
+from paxos_twisted.protocol.command import Command
 from paxos_twisted.replica import snapshots as snapshots_module
-from paxos_twisted.replica.bridge import cross
 from paxos_twisted.replica.driver import PREPARE_TTL_MS, TICK_MS, Driver
-from paxos_twisted.types import ClientId, NodeId, Slot
+from paxos_twisted.replica.epoch_transition import cross
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 VALUE = b"v" * 60_000
 
@@ -128,7 +128,7 @@ def work(node: Node, ticks: int) -> None:
 
 @pytest.mark.parametrize("retained_commands", [10, 100])
 def test_preparation_shortens_transition_record(monkeypatch: pytest.MonkeyPatch, retained_commands: int) -> None:
-    monkeypatch.setattr("paxos_twisted.replica.tail.TAIL_BYTES_MAX", retained_commands * len(VALUE))
+    monkeypatch.setattr("paxos_twisted.replica.log_tail.TAIL_BYTES_MAX", retained_commands * len(VALUE))
     node = Node(keys=40, limits=Limits(window_bytes=5 * len(VALUE)))
     work(node, 20)
     assert not node.driver.prepare_transition()

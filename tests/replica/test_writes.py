@@ -2,10 +2,10 @@
 
 from collections.abc import Sequence
 
-from paxos_twisted.core.records import Promised, Reached, Record, SnapshotPiece, Truncated, Voted
-from paxos_twisted.limits import LIMITS
+from paxos_twisted.common.limits import LIMITS
+from paxos_twisted.common.types import Slot
+from paxos_twisted.consensus.records import Promised, Reached, Record, SnapshotPiece, Truncated, Voted
 from paxos_twisted.replica.writes import Writes
-from paxos_twisted.types import Slot
 
 PROMISED = Promised(7)
 SEEN = Reached(5)

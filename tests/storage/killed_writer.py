@@ -11,10 +11,9 @@ from itertools import count
 from pathlib import Path
 from threading import Semaphore
 
-from stores import CLUSTER, NODE, snapshot, voted
-
-from paxos_twisted.core.records import LogRecord, Promised, Record, Truncated
+from paxos_twisted.consensus.records import LogRecord, Promised, Record, Truncated
 from paxos_twisted.storage.sqlite_store import SqliteStore
+from tests.storage.stores import CLUSTER, NODE, snapshot, voted
 
 SNAPSHOT_EVERY = 300
 

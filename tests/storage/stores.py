@@ -10,7 +10,8 @@ from typing import Any
 import msgspec
 from hypothesis import strategies as st
 
-from paxos_twisted.core.records import (
+from paxos_twisted.common.types import NodeId
+from paxos_twisted.consensus.records import (
     Chosen,
     Header,
     LogRecord,
@@ -21,12 +22,11 @@ from paxos_twisted.core.records import (
     SnapshotTaken,
     Voted,
 )
-from paxos_twisted.core.replicated import digest_of
+from paxos_twisted.statemachine.replicated_state import digest_of
+from paxos_twisted.storage.checksum import Seal
 from paxos_twisted.storage.directory import create
 from paxos_twisted.storage.recovery import Recovered
-from paxos_twisted.storage.seal import Seal
 from paxos_twisted.storage.sqlite_store import SqliteStore
-from paxos_twisted.types import NodeId
 
 CLUSTER, NODE = "demo", NodeId(1)
 WAIT_S = 20.0

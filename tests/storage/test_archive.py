@@ -15,16 +15,16 @@ import pytest
 from click.testing import CliRunner
 
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted.core.command import Command, Seal
-from paxos_twisted.core.engine import DecidedRun
-from paxos_twisted.core.replicated import ReplicatedState
-from paxos_twisted.ctl import archive, main
-from paxos_twisted.ctl.replay import Point, Replay, Stretch, check_archive, read_archive, read_backup
-from paxos_twisted.formats import NEWEST
-from paxos_twisted.replica.tail import Tail
+from paxos_twisted.cli import archive, main
+from paxos_twisted.cli.point_in_time import Point, Replay, Stretch, check_archive, read_archive, read_backup
+from paxos_twisted.common.format_version import NEWEST
+from paxos_twisted.common.types import ClientId, Slot
+from paxos_twisted.consensus.engine import DecidedRun
+from paxos_twisted.protocol.command import Command, Seal
+from paxos_twisted.replica.log_tail import Tail
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.storage.archive import LogFile, Passage, logs_in, newest_log, seal_passage
 from paxos_twisted.storage.backup import Head, stream
-from paxos_twisted.types import ClientId, Slot
 
 DAY_MS = 1_800_000_000_000
 """When the archive begins. One command is decided each second, and the node's own clock began just before."""
@@ -205,7 +205,7 @@ def test_a_tail_knows_its_own_log_only_and_what_it_has_kept(monkeypatch: pytest.
     assert other.tail.log != before  # … where there is one order of all commands
     node.state.epoch = 1
     assert node.tail.log != Node().tail.log
-    monkeypatch.setattr("paxos_twisted.replica.tail.TAIL_BYTES_MAX", 3000)
+    monkeypatch.setattr("paxos_twisted.replica.log_tail.TAIL_BYTES_MAX", 3000)
     for _ in range(100):
         node.decide(1)
     assert node.tail.behind(node.tail.log, Slot(50)) is None

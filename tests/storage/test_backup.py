@@ -6,11 +6,11 @@ from io import BytesIO
 import pytest
 
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted.core.command import Command
-from paxos_twisted.core.replicated import ReplicatedState, pieces_of
-from paxos_twisted.formats import NEWEST
+from paxos_twisted.common.format_version import NEWEST
+from paxos_twisted.common.types import ClientId, Slot
+from paxos_twisted.protocol.command import Command
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, pieces_of
 from paxos_twisted.storage.backup import Backup, BackupError, Head, stream
-from paxos_twisted.types import ClientId, Slot
 
 
 def state() -> ReplicatedState:

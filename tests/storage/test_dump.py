@@ -5,13 +5,13 @@ import sqlite3
 from pathlib import Path
 
 import pytest
-from stores import CLUSTER, NODE, Store, new_store, snapshot, voted
 
-from paxos_twisted.core.records import Chosen, Promised, Reached
-from paxos_twisted.core.standing import PeerSeen, Standing
+from paxos_twisted.common.types import NodeId
+from paxos_twisted.consensus.node_metadata import PeerSeen, Standing
+from paxos_twisted.consensus.records import Chosen, Promised, Reached
 from paxos_twisted.storage.directory import DATABASE, create
 from paxos_twisted.storage.dump import main
-from paxos_twisted.types import NodeId
+from tests.storage.stores import CLUSTER, NODE, Store, new_store, snapshot, voted
 
 
 @pytest.fixture

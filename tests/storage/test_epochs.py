@@ -9,19 +9,19 @@ from unittest.mock import Mock
 
 import msgspec
 import pytest
-from stores import NODE, Store, new_store, recovered_from, snapshot, sqlite_error, taken, voted
-from stores import PIECES as ROWS
 
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp, BankResult
-from paxos_twisted.core.command import Command, Seal, Seat
-from paxos_twisted.core.records import Bridge, Promised, SnapshotTaken
-from paxos_twisted.core.replicated import ReplicatedState, digest_of
-from paxos_twisted.core.standing import Standing, standing_in
-from paxos_twisted.formats import NEWEST, OLDEST
+from paxos_twisted.common.format_version import NEWEST, OLDEST
+from paxos_twisted.common.types import NO_SLOT, ClientId, NodeId, Slot
+from paxos_twisted.consensus.node_metadata import Standing, standing_in
+from paxos_twisted.consensus.records import Bridge, Promised, SnapshotTaken
+from paxos_twisted.protocol.command import Command, Seal, Seat
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, digest_of
 from paxos_twisted.storage import database, directory
 from paxos_twisted.storage.directory import FirstState, create, enter_epoch, place_of, standing_of
 from paxos_twisted.storage.sqlite_store import SqliteStore
-from paxos_twisted.types import NO_SLOT, ClientId, NodeId, Slot
+from tests.storage.stores import NODE, Store, new_store, recovered_from, snapshot, sqlite_error, taken, voted
+from tests.storage.stores import PIECES as ROWS
 
 TWO = NodeId(2)
 PIECES = [b"\x90"]

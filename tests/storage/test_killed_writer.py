@@ -6,11 +6,11 @@ import subprocess
 import sys
 from pathlib import Path
 
-import killed_writer
 import pytest
-from stores import CLUSTER, NODE, recovered_from
 
 from paxos_twisted.storage.directory import create
+from tests.storage import killed_writer
+from tests.storage.stores import CLUSTER, NODE, recovered_from
 
 
 @pytest.mark.integration

@@ -5,13 +5,13 @@ from collections.abc import Callable
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from stores import PIECES, log_records, sealed, taken, voted
 
-from paxos_twisted.core.records import Chosen, Entered, Header, LogRecord, Promised, Reached, SnapshotTaken
+from paxos_twisted.common.types import NO_SLOT, NodeId
+from paxos_twisted.consensus.records import Chosen, Entered, Header, LogRecord, Promised, Reached, SnapshotTaken
+from paxos_twisted.storage.checksum import Last, Seal
 from paxos_twisted.storage.errors import StorageCorrupt
 from paxos_twisted.storage.recovery import Recovered, Stored, StoredPiece, recover
-from paxos_twisted.storage.seal import Last, Seal
-from paxos_twisted.types import NO_SLOT, NodeId
+from tests.storage.stores import PIECES, log_records, sealed, taken, voted
 
 SEAL = Seal("demo", NodeId(1), "5eed" * 8)
 RECORDS: list[LogRecord] = [

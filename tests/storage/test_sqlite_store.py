@@ -13,25 +13,14 @@ from typing import Any
 
 import msgspec
 import pytest
-from stores import (
-    CLUSTER,
-    NODE,
-    PIECES,
-    WAIT_S,
-    Store,
-    new_store,
-    recovered_from,
-    snapshot,
-    sqlite_error,
-    taken,
-    voted,
-)
 
-from paxos_twisted.core.records import Promised, Reached, Record, SnapshotPiece, Truncated
-from paxos_twisted.core.standing import Standing
-from paxos_twisted.formats import NEWEST
-from paxos_twisted.limits import BALLAST_BYTES, DISK_FULL_BYTES, DISK_RESERVE_BYTES, LIMITS, PIECE_READS_MAX
+from paxos_twisted.common.format_version import NEWEST
+from paxos_twisted.common.limits import BALLAST_BYTES, DISK_FULL_BYTES, DISK_RESERVE_BYTES, LIMITS, PIECE_READS_MAX
+from paxos_twisted.common.types import NodeId
+from paxos_twisted.consensus.node_metadata import Standing
+from paxos_twisted.consensus.records import Promised, Reached, Record, SnapshotPiece, Truncated
 from paxos_twisted.storage import database
+from paxos_twisted.storage.checksum import About, seal_about
 from paxos_twisted.storage.directory import (
     BALLAST,
     DATABASE,
@@ -47,9 +36,20 @@ from paxos_twisted.storage.directory import (
 )
 from paxos_twisted.storage.errors import StoreForeign, StoreLocked, StoreMissing, StoreNotEmpty, StoreOverflow
 from paxos_twisted.storage.metrics import COMMIT_BUCKETS_S, StoreMetrics
-from paxos_twisted.storage.seal import About, seal_about
 from paxos_twisted.storage.sqlite_store import SqliteStore
-from paxos_twisted.types import NodeId
+from tests.storage.stores import (
+    CLUSTER,
+    NODE,
+    PIECES,
+    WAIT_S,
+    Store,
+    new_store,
+    recovered_from,
+    snapshot,
+    sqlite_error,
+    taken,
+    voted,
+)
 
 BEGINNINGS = ("BEGIN", "INSERT INTO log")
 """Statements with which a transaction begins: one row alone is a transaction of one statement."""
@@ -231,7 +231,7 @@ def test_two_processes_never_use_one_directory(tmp_path: Path) -> None:
 NO_SPACE = """
 import resource, sys
 from pathlib import Path
-from stores import Store
+from tests.storage.stores import Store
 resource.setrlimit(resource.RLIMIT_FSIZE, (4096, 4096))  # no file can grow
 print(len(Store(Path(sys.argv[1]), free_bytes=lambda _: 0).open().records))
 """

@@ -2,11 +2,11 @@
 
 from hypothesis import given
 from hypothesis import strategies as st
-from stores import voted
 
-from paxos_twisted.core.records import Header
-from paxos_twisted.limits import LIMITS, TRUNCATE_BYTES
+from paxos_twisted.common.limits import LIMITS, TRUNCATE_BYTES
+from paxos_twisted.consensus.records import Header
 from paxos_twisted.storage.truncation import Prefix
+from tests.storage.stores import voted
 
 NOTHING = Header()
 row_lists = st.lists(st.tuples(st.integers(-1, 60), st.integers(0, 20), st.sampled_from([50, TRUNCATE_BYTES // 2])))

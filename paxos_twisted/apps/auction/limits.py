@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from paxos_twisted.limits import FEED_TOPIC_CHARACTERS_MAX
+from paxos_twisted.common.limits import FEED_TOPIC_CHARACTERS_MAX
 
 AUCTION_NAME_CHARACTERS_MAX: Final = 64
 """The name of an auction."""

@@ -25,11 +25,11 @@ from paxos_twisted.apps.auction.limits import (
     AUCTIONS_MEASURED_MAX,
 )
 from paxos_twisted.apps.names import is_name
-from paxos_twisted.apps.rows import WrongRow, are_counts
-from paxos_twisted.core.application import Application, Footprint, Number
-from paxos_twisted.core.table import Table
-from paxos_twisted.core.users import SPEAK_AS
-from paxos_twisted.limits import DUE_OPERATIONS_MAX
+from paxos_twisted.apps.row_validation import WrongRow, are_counts
+from paxos_twisted.common.limits import DUE_OPERATIONS_MAX
+from paxos_twisted.statemachine.application import Application, Footprint, Number
+from paxos_twisted.statemachine.table import Table
+from paxos_twisted.statemachine.users import SPEAK_AS
 
 AuctionName = Annotated[str, Meta(min_length=1, max_length=AUCTION_NAME_CHARACTERS_MAX)]
 Bidder = Annotated[str, Meta(max_length=AUCTION_BIDDER_CHARACTERS_MAX)]
@@ -109,7 +109,7 @@ class BidResult(msgspec.Struct, array_like=True, tag=0, frozen=True, gc=False):
     """Who offered `highest`; empty before the first bid."""
     is_live: bool
     error: str = ""
-    """Why it is no success, in a word (see `paxos_twisted.apps.auction.refusals`): unknown, amount, over, low."""
+    """Why it is no success, in a word (see `paxos_twisted.apps.auction.error_messages`): unknown, amount, over, low."""
 
 
 class AuctionStatus(msgspec.Struct, array_like=True, tag=1, frozen=True, gc=False):
@@ -247,7 +247,7 @@ class AuctionHouse(Application):
                     self._await((auction.deadline, name))
 
     def wrong_rows(self) -> Iterator[WrongRow]:
-        """See `paxos_twisted.apps.rows`."""
+        """See `paxos_twisted.apps.row_validation`."""
         for name, one in self.auctions.items():
             if not (0 < len(name) <= AUCTION_NAME_CHARACTERS_MAX and is_name(name)):
                 yield self.auctions, name, "no auction can have this name"

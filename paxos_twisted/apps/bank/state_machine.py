@@ -8,10 +8,10 @@ import msgspec
 from msgspec import Meta
 
 from paxos_twisted.apps.bank.limits import BANK_ACCOUNT_MAX, BANK_AMOUNT_MAX, BANK_BALANCE_MAX
-from paxos_twisted.apps.rows import WrongRow
-from paxos_twisted.core.application import Application, Footprint
-from paxos_twisted.core.table import Table
-from paxos_twisted.limits import SERIES_MAX
+from paxos_twisted.apps.row_validation import WrongRow
+from paxos_twisted.common.limits import SERIES_MAX
+from paxos_twisted.statemachine.application import Application, Footprint
+from paxos_twisted.statemachine.table import Table
 
 Account = Annotated[int, Meta(ge=0, le=BANK_ACCOUNT_MAX)]
 
@@ -39,7 +39,7 @@ class BankResult(msgspec.Struct, array_like=True, frozen=True, gc=False):
     balance: int | None
     """Of `account`, after the transaction (unchanged when there is an error). None: whoever paid in is no owner."""
     error: str | None = None
-    """Why nothing was done, in a word (see `paxos_twisted.apps.bank.refusals`). unknown: there is no such kind of
+    """Why nothing was done, in a word (see `paxos_twisted.apps.bank.error_messages`). unknown: there is no such kind of
     transaction. amount: negative, or too much for one. funds: the account holds less. full: a balance would be too
     large."""
     to_balance: int | None = None
@@ -128,7 +128,7 @@ class Bank(Application):
         return (self.accounts,)
 
     def wrong_rows(self) -> Iterator[WrongRow]:
-        """See `paxos_twisted.apps.rows`."""
+        """See `paxos_twisted.apps.row_validation`."""
         for account, balance in self.accounts.items():
             if not 0 <= account <= BANK_ACCOUNT_MAX:
                 yield self.accounts, account, f"an account has a number from 0 to {BANK_ACCOUNT_MAX}"

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from paxos_twisted.limits import CLIENT_FRAME_BYTES_MAX, FEED_EVENTS_PER_FRAME_MAX, FEED_TOPIC_CHARACTERS_MAX
+from paxos_twisted.common.limits import CLIENT_FRAME_BYTES_MAX, FEED_EVENTS_PER_FRAME_MAX, FEED_TOPIC_CHARACTERS_MAX
 
 CHAT_ROOM_CHARACTERS_MAX: Final = 64
 """The name of a room."""

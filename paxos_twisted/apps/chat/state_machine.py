@@ -22,10 +22,10 @@ from paxos_twisted.apps.chat.limits import (
     CHAT_ROOMS_LISTED_MAX,
 )
 from paxos_twisted.apps.names import is_name
-from paxos_twisted.apps.rows import WrongRow, are_counts
-from paxos_twisted.core.application import Application, Footprint, Number
-from paxos_twisted.core.table import Table
-from paxos_twisted.core.users import SPEAK_AS
+from paxos_twisted.apps.row_validation import WrongRow, are_counts
+from paxos_twisted.statemachine.application import Application, Footprint, Number
+from paxos_twisted.statemachine.table import Table
+from paxos_twisted.statemachine.users import SPEAK_AS
 
 RoomName = Annotated[str, Meta(min_length=1, max_length=CHAT_ROOM_CHARACTERS_MAX)]
 MessageId = Annotated[bytes, Meta(min_length=16, max_length=16)]
@@ -183,7 +183,7 @@ class Chat(Application):
         self.bytes = sum(room.bytes for part in self.rooms.parts for room in part.values())
 
     def wrong_rows(self) -> Iterator[WrongRow]:
-        """See `paxos_twisted.apps.rows`."""
+        """See `paxos_twisted.apps.row_validation`."""
         for name, room in self.rooms.items():
             if not (0 < len(name) <= CHAT_ROOM_CHARACTERS_MAX and is_name(name)):
                 yield self.rooms, name, "no room can have this name"

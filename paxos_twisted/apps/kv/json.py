@@ -24,7 +24,7 @@ from paxos_twisted.apps.kv.state_machine import (
     Put,
     Value,
 )
-from paxos_twisted.foreign import visible
+from paxos_twisted.common.sanitize import visible
 
 Json = dict[str, object]
 

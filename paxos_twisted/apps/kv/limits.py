@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from paxos_twisted.limits import CLIENT_FRAME_BYTES_MAX, COMMAND_BYTES_MAX, LIMITS, ROW_BYTES, STATE_EXCESS_MIB
+from paxos_twisted.common.limits import CLIENT_FRAME_BYTES_MAX, COMMAND_BYTES_MAX, LIMITS, ROW_BYTES, STATE_EXCESS_MIB
 
 KV_KEY_BYTES_MAX: Final = 512
 """A key, as UTF-8. Keys are looked at often, and stand in every page, log line and explanation."""

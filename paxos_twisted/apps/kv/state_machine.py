@@ -12,9 +12,9 @@ import msgspec
 from msgspec import Meta
 
 from paxos_twisted.apps.kv.limits import KV_KEY_BYTES_MAX, KV_PAGE_BYTES_MAX, KV_PAGE_KEYS_MAX, KV_VALUE_BYTES_MAX
-from paxos_twisted.apps.rows import WrongRow
-from paxos_twisted.core.application import Application, Footprint
-from paxos_twisted.core.table import Table
+from paxos_twisted.apps.row_validation import WrongRow
+from paxos_twisted.statemachine.application import Application, Footprint
+from paxos_twisted.statemachine.table import Table
 
 
 class Get(msgspec.Struct, array_like=True, tag=0, frozen=True, gc=False, forbid_unknown_fields=True):
@@ -94,7 +94,7 @@ class Denied(msgspec.Struct, array_like=True, tag=5, frozen=True, gc=False):
     """Nothing was done: the store does not do that."""
 
     error: str
-    """What is empty or too long, in a word: key, value, prefix, after (see `paxos_twisted.apps.kv.refusals`)."""
+    """What is empty or too long, in a word: key, value, prefix, after (see `paxos_twisted.apps.kv.error_messages`)."""
 
 
 KvResult = Done | Value | Deleted | Different | Page | Denied

@@ -34,7 +34,7 @@ class KvWorkload:
     """
 
     def __init__(self, seed: int, process: int, options: Mapping[str, Any]) -> None:
-        """`options` are those of `paxos_twisted.apps.kv.words`, as `KvSide.workload_of` returns them."""
+        """`options` are those of `paxos_twisted.apps.kv.cli`, as `KvSide.workload_of` returns them."""
         self._rng = Random(f"kv/{seed}/{process}")
         self._process = process
         self._kinds, self._shares = zip(*options["mix"].items(), strict=True)

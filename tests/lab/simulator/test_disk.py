@@ -7,13 +7,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos_twisted.core.engine import DiskState
-from paxos_twisted.core.records import Promised, Record, SnapshotPiece, SnapshotTaken, Truncated, Voted
-from paxos_twisted.core.replicated import digest_of
-from paxos_twisted.lab.simulator.disk import FULL_RETRY_MS, SimDisk
-from paxos_twisted.lab.simulator.scheduler import Scheduler
+from paxos_twisted.common.types import NodeId
+from paxos_twisted.consensus.engine import DiskState
+from paxos_twisted.consensus.records import Promised, Record, SnapshotPiece, SnapshotTaken, Truncated, Voted
+from paxos_twisted.statemachine.replicated_state import digest_of
 from paxos_twisted.storage.errors import StorageCorrupt, StoreMissing
-from paxos_twisted.types import NodeId
+from paxos_twisted_lab.simulator.disk import FULL_RETRY_MS, SimDisk
+from paxos_twisted_lab.simulator.scheduler import Scheduler
 
 NODE = NodeId(1)
 

@@ -6,18 +6,18 @@ import msgspec
 import pytest
 
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp, BankResult
-from paxos_twisted.core.command import NOOP, Command, Seal
-from paxos_twisted.core.multipaxos.messages import Accept, CatchUpReply, Learn, Prepare, Promise, Vote
-from paxos_twisted.core.primary_backup.messages import Ack, NewView
-from paxos_twisted.core.primary_backup.settings import SAFE
-from paxos_twisted.core.primary_backup.view import View
-from paxos_twisted.core.records import Entered, Held, Promised, SnapshotTaken, Voted
-from paxos_twisted.lab.simulator.invariants import Violation
-from paxos_twisted.lab.simulator.model import Model
-from paxos_twisted.lab.simulator.subjects.multipaxos import MultiPaxosInvariants as Invariants
-from paxos_twisted.lab.simulator.subjects.primary_backup import PrimaryBackupInvariants
-from paxos_twisted.types import ClientId, NodeId
-from paxos_twisted.wire.client import Answer
+from paxos_twisted.common.types import ClientId, NodeId
+from paxos_twisted.consensus.multipaxos.messages import Accept, CatchUpReply, Learn, Prepare, Promise, Vote
+from paxos_twisted.consensus.primary_backup.messages import Ack, NewView
+from paxos_twisted.consensus.primary_backup.settings import SAFE
+from paxos_twisted.consensus.primary_backup.view import View
+from paxos_twisted.consensus.records import Entered, Held, Promised, SnapshotTaken, Voted
+from paxos_twisted.protocol.client import Answer
+from paxos_twisted.protocol.command import NOOP, Command, Seal
+from paxos_twisted_lab.simulator.adapters.multipaxos import MultiPaxosInvariants as Invariants
+from paxos_twisted_lab.simulator.adapters.primary_backup import PrimaryBackupInvariants
+from paxos_twisted_lab.simulator.invariants import Violation
+from paxos_twisted_lab.simulator.model import Model
 
 ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
 

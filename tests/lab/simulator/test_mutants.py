@@ -1,13 +1,13 @@
 """Ways to break the protocols, one rule each: the simulator notices every one, within a stated number of runs."""
 
 import pytest
-from golden import simulated
 
-from paxos_twisted.core.multipaxos.acceptor import Acceptor
-from paxos_twisted.core.multipaxos.replica import MultiPaxos
-from paxos_twisted.core.outbox import Outbox
-from paxos_twisted.lab.simulator.mutants import MUTANTS
-from paxos_twisted.lab.simulator.mutation import Mutant, applied, hunt, run_with
+from paxos_twisted.consensus.multipaxos.acceptor import Acceptor
+from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
+from paxos_twisted.consensus.outbox import Outbox
+from paxos_twisted_lab.simulator.mutants import MUTANTS
+from paxos_twisted_lab.simulator.mutation import Mutant, applied, hunt, run_with
+from tests.golden import simulated
 
 pytestmark = pytest.mark.simulation
 

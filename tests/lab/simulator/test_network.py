@@ -7,13 +7,13 @@ from typing import Any
 import msgspec
 import pytest
 
-from paxos_twisted.core.engine import LinkState
-from paxos_twisted.core.multipaxos.messages import HeartbeatReply, Learn
-from paxos_twisted.lab.simulator.network import CONNECTION_TIMEOUT_MS, SimNetwork
-from paxos_twisted.lab.simulator.scheduler import Scheduler
-from paxos_twisted.limits import LIMITS
-from paxos_twisted.net.faults import FaultLayer, Rule
-from paxos_twisted.types import NodeId
+from paxos_twisted.common.limits import LIMITS
+from paxos_twisted.common.types import NodeId
+from paxos_twisted.consensus.engine import LinkState
+from paxos_twisted.consensus.multipaxos.messages import HeartbeatReply, Learn
+from paxos_twisted.server.peers.faults import FaultLayer, Rule
+from paxos_twisted_lab.simulator.network import CONNECTION_TIMEOUT_MS, SimNetwork
+from paxos_twisted_lab.simulator.scheduler import Scheduler
 
 ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
 

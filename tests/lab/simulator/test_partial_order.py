@@ -6,12 +6,12 @@ import msgspec
 import pytest
 
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, Bank, BankOp, BankResult, BankSeries
-from paxos_twisted.core.command import Barrier, Command, Series
-from paxos_twisted.core.records import SnapshotTaken
-from paxos_twisted.lab.simulator.invariants import Violation
-from paxos_twisted.lab.simulator.model import Model
-from paxos_twisted.lab.simulator.subjects.order import PartialOrderInvariants
-from paxos_twisted.types import ClientId, NodeId
+from paxos_twisted.common.types import ClientId, NodeId
+from paxos_twisted.consensus.records import SnapshotTaken
+from paxos_twisted.protocol.command import Barrier, Command, Series
+from paxos_twisted_lab.simulator.adapters.order import PartialOrderInvariants
+from paxos_twisted_lab.simulator.invariants import Violation
+from paxos_twisted_lab.simulator.model import Model
 
 ONE, TWO = NodeId(1), NodeId(2)
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from paxos_twisted.lab.simulator.scheduler import Scheduler
+from paxos_twisted_lab.simulator.scheduler import Scheduler
 
 
 def test_actions_run_in_the_order_of_their_times() -> None:

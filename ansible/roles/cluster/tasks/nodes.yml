@@ -74,7 +74,7 @@
 - name: Issue missing and expiring certificates
   ansible.builtin.command:
     argv: >-
-      {{ [ansible_playbook_python, '-m', 'paxos_twisted.authority', cluster_certs, cluster_name] + cluster_hosts_named
+      {{ [ansible_playbook_python, '-m', 'paxos_twisted.security.ca', cluster_certs, cluster_name] + cluster_hosts_named
          + (['--anew'] if cluster_renew_all | default(false) else []) }}
   vars:
     cluster_hosts_named: >-

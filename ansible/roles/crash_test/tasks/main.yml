@@ -26,7 +26,7 @@
         crash_test_secret: PAXOS_RELAY_TOKEN={{ crash_test_relay_token }}
         crash_test_command: >-
           --service-type=exec --property=DynamicUser=yes
-          {{ crash_test_python }} -m paxos_twisted.lab.machines.relay {{ crash_test_relay | quote }}
+          {{ crash_test_python }} -m paxos_twisted_lab.machines.relay {{ crash_test_relay | quote }}
       changed_when: false
       failed_when: false  # Each scenario prints a warning if it cannot reach the relay.
       become: true

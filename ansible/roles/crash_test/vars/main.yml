@@ -1,6 +1,6 @@
 ---
 crash_test_python: "{{ cluster_install_dir }}/current/bin/python"
-crash_test_agent: "{{ crash_test_python }} -m paxos_twisted.lab.machines.agent"
+crash_test_agent: "{{ crash_test_python }} -m paxos_twisted_lab.machines.agent"
 crash_test_ids: "{{ cluster_nodes_known | map(attribute='id') | map('string') }}"
 crash_test_agents: "{{ cluster_nodes_known | map(attribute='http') | map('regex_replace', ':\\d+$', ':' ~ crash_test_port) }}"
 # Prefer the monitoring host, which no scenario disrupts.
@@ -11,7 +11,7 @@ crash_test_relay: >-
   {{ cluster_hosts_known[crash_test_relay_host].address | place(hostvars[crash_test_relay_host].bankclient_metrics_port | default(7299))
      if crash_test_relay_host else '' }}
 crash_test_random_token: "{{ lookup('ansible.builtin.password', '/dev/null', length=32, chars=['ascii_letters', 'digits']) }}"
-# The schema is `Plan` in paxos_twisted/lab/machines/world.py.
+# The schema is `Plan` in lab/paxos_twisted_lab/machines/backend.py.
 crash_test_machines:
   token: "{{ crash_test_token }}"
   agents: "{{ dict(crash_test_ids | zip(crash_test_agents)) }}"
@@ -21,4 +21,4 @@ crash_test_machines:
   relay: "{{ crash_test_relay }}"
   relay_token: "{{ crash_test_relay_token }}"
 crash_test_work_dir: "{{ crash_test_agents_dir | default(crash_test_temporary.path) }}"
-crash_test_runner: ["{{ ansible_playbook_python }}", -m, paxos_twisted.lab.machines]
+crash_test_runner: ["{{ ansible_playbook_python }}", -m, paxos_twisted_lab.machines]

@@ -45,7 +45,7 @@
       - -c
       - |-
         import sys
-        from paxos_twisted.formats import problem_of
+        from paxos_twisted.common.format_version import problem_of
         problem = problem_of(int(sys.argv[1]))
         sys.exit(f"The cluster {problem}. No node was modified." if problem else 0)
       - "{{ paxosnode_now.json.format }}"

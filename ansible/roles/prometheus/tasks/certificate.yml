@@ -15,7 +15,7 @@
           - -c
           - |-
             import pathlib, sys
-            from paxos_twisted.authority import issue
+            from paxos_twisted.security.ca import issue
             print(*issue(pathlib.Path(sys.argv[1]), sys.argv[2], {}, ["prometheus"]))
           - "{{ cluster_certs }}"
           - "{{ cluster_name }}"

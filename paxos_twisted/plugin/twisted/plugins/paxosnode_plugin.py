@@ -3,5 +3,5 @@
 from twisted.application.service import ServiceMaker
 
 paxosnode = ServiceMaker(
-    "paxosnode", "paxos_twisted.node.options", "A replica of a Paxos-Twisted cluster.", "paxosnode"
+    "paxosnode", "paxos_twisted.server.options", "A replica of a Paxos-Twisted cluster.", "paxosnode"
 )

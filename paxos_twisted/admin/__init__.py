@@ -1,0 +1,1 @@
+"""The admin API client and its schemas."""

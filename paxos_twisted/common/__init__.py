@@ -1,0 +1,1 @@
+"""Types, limits, addresses and operating system helpers shared by all packages."""

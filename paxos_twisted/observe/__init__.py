@@ -1,1 +1,0 @@
-"""What a node shows of itself, and how tools read it: metrics, events, logs, HTTP."""

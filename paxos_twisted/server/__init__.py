@@ -1,0 +1,1 @@
+"""The Twisted services that make up a node, and their startup."""

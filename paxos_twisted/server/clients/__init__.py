@@ -1,0 +1,1 @@
+"""The client port: authentication, admission control, replies and subscriptions."""

@@ -1,0 +1,1 @@
+"""HTTP endpoints: health, status, metrics, the admin API and the live UI."""

@@ -1,0 +1,1 @@
+"""The replicated state machine: the application interface, sessions, users and quotas."""

@@ -1,0 +1,1 @@
+"""TCP endpoints and TLS, shared by the server and the client."""

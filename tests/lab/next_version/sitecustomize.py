@@ -1,5 +1,0 @@
-"""Each Python program that finds this folder in PYTHONPATH pretends to be the next version."""
-
-from paxos_twisted.lab.next_version import pretend
-
-pretend()
