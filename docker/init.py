@@ -13,9 +13,10 @@ from pathlib import Path
 import click
 import yaml
 
+from paxos_twisted.common.principal import OPERATOR
 from paxos_twisted.config.certificates import make_certificates
 from paxos_twisted.config.config import Config, ConfigError, load
-from paxos_twisted.security.identity import OPERATOR, IdentityError
+from paxos_twisted.security.identity import IdentityError
 from paxos_twisted.storage.directory import create
 
 CLUSTER = "docker"

@@ -8,7 +8,8 @@ from typing import Final
 
 from paxos_twisted.common.limits import DISK_RESERVE_BYTES
 from paxos_twisted.consensus.settings import Settings
-from paxos_twisted.observability.metrics import COMMIT_BOUNDS, FSYNC_BOUNDS, LAG_BOUNDS
+from paxos_twisted.observability.buckets import COMMIT_BOUNDS
+from paxos_twisted.observability.metrics import FSYNC_BOUNDS, LAG_BOUNDS
 from paxos_twisted.security.identity import WARN_S
 
 JOB: Final = "paxosnode"

@@ -13,6 +13,7 @@ from twisted.python.failure import Failure
 
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.limits import BUNDLE_MAX, COMMAND_BYTES_MAX, REPLY_FRAME_BYTES_MAX
+from paxos_twisted.common.principal import Who
 from paxos_twisted.protocol.client import (
     Answer,
     AnswerBundle,
@@ -40,7 +41,6 @@ from paxos_twisted.protocol.handshake import (
     Rejected,
     UserWelcome,
 )
-from paxos_twisted.security.identity import Who
 from paxos_twisted.transport.dial import why
 from paxos_twisted.transport.interfaces import Clock, DelayedCall, Endpoint
 from paxos_twisted.transport.tls import TlsError

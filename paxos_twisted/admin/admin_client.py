@@ -13,13 +13,14 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from paxos_twisted.common.address import Address, connect
+from paxos_twisted.common.principal import Stranger
 from paxos_twisted.common.sanitize import all_visible, visible
 from paxos_twisted.common.types import NO_NODE, NO_ROUND, NO_SLOT, NodeId
 from paxos_twisted.config.config import Config
 from paxos_twisted.observability.recording_segment import Reels
 from paxos_twisted.observability.trace_types import Story
 from paxos_twisted.protocol.command import Seat
-from paxos_twisted.security.identity import Identity, IdentityError, Stranger, my_identity, why_not
+from paxos_twisted.security.identity import Identity, IdentityError, my_identity, why_not
 
 TIMEOUT_S: Final = 2.0
 """A node that is alive answers within milliseconds; one that is frozen never does."""

@@ -15,8 +15,9 @@ from rich.table import Table
 from paxos_twisted.admin.admin_client import NodeApi, NodeError, NodeRefused, ask_all, who_asks
 from paxos_twisted.cli.command_line import EXIT_CODES, EXIT_UNKNOWN, Settings, fail, print_json, with_settings
 from paxos_twisted.common.limits import DATES_MAX, PASSWORD_CHARACTERS_MIN, STATE_MIB_MAX
+from paxos_twisted.common.principal import NODE
 from paxos_twisted.config.config import Config
-from paxos_twisted.security.identity import DAY_S, NODE, REVOKED, Identity, dates_of
+from paxos_twisted.security.identity import DAY_S, REVOKED, Identity, dates_of
 from paxos_twisted.security.password import token_of
 from paxos_twisted.statemachine.users import digest_of
 

@@ -2,8 +2,8 @@
 
 from collections.abc import Iterable
 
+from paxos_twisted.common.principal import OPERATOR
 from paxos_twisted.config.config import Config
-from paxos_twisted.security.identity import OPERATOR
 
 
 def make_certificates(config: Config, users: Iterable[str] = (), *, anew: bool = False) -> list[str]:

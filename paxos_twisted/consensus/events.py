@@ -1,10 +1,9 @@
 """Past facts an engine reports, for logs, metrics and traces. Nothing in the protocol depends on them."""
 
-import traceback
-
 import msgspec
 
 from paxos_twisted.common.types import NodeId, Round, Slot
+from paxos_twisted.statemachine.failures import ApplicationFailed
 
 
 class LeaderChanged(msgspec.Struct, frozen=True, tag=True):
@@ -123,22 +122,6 @@ class InstanceRecovered(msgspec.Struct, frozen=True, tag=True):
     slot: Slot
     outcome: str
     """commands or noop."""
-
-
-class ApplicationFailed(msgspec.Struct, frozen=True, tag=True):
-    """The application has raised an exception, which is a mistake in it. Nothing was changed, and the node goes on."""
-
-    place: str
-    """apply: an operation was refused because of it, at all replicas. Otherwise what else this node was doing: propose,
-    read, feed, log, answer."""
-    text: str
-    """What was raised where, and at which command."""
-
-
-def failure_text(error: BaseException, about: object) -> str:
-    """For `ApplicationFailed`."""
-    raised = "".join(traceback.format_exception(error))
-    return f"{repr(about)[:1000]}\n{raised}"
 
 
 class Waiting(msgspec.Struct, frozen=True, tag=True):

@@ -7,7 +7,6 @@ from twisted.logger import Logger
 from paxos_twisted.common.types import NO_NODE, NodeId
 from paxos_twisted.consensus.engine import LinkState
 from paxos_twisted.consensus.events import (
-    ApplicationFailed,
     CampaignStarted,
     Event,
     FillEnded,
@@ -32,6 +31,7 @@ from paxos_twisted.consensus.events import (
 from paxos_twisted.observability.event_log import Happenings
 from paxos_twisted.observability.failover_phases import DETECT, ELECT, FILL, FIRST_COMMIT, PHASE1, Phases
 from paxos_twisted.observability.metrics import Metrics
+from paxos_twisted.statemachine.failures import ApplicationFailed
 
 AWAITED_MS = 2000
 """By then new members have connected."""

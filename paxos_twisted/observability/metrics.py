@@ -6,25 +6,18 @@ sequence number, a slot, a key or a round. [conventions, section 5.1]
 """
 
 import platform
-import resource
 import sys
-import time
-from collections.abc import Iterator
 from typing import Final
 
 import twisted
 from prometheus_client import (
     CollectorRegistry,
-    GCCollector,
-    PlatformCollector,
-    ProcessCollector,
-    disable_created_metrics,
 )
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 import paxos_twisted
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.observability.application_metrics import group_of
+from paxos_twisted.observability.buckets import COMMIT_BOUNDS, GAP_BOUNDS
 from paxos_twisted.observability.engine_metrics import InstanceState, ViewState
 from paxos_twisted.observability.metric_types import (
     APP,
@@ -45,18 +38,10 @@ from paxos_twisted.observability.metric_types import (
 )
 from paxos_twisted.storage.metrics import COMMIT_BUCKETS_S
 
-# Factors of two, with the thresholds of alerts (10 ms, 100 ms, 1 s) in place of the bounds next to them: a
-# quantile is interpolated between bounds, so a threshold that is none would be compared with an invention.
-COMMIT_BOUNDS: Final = (
-    0.00025, 0.0005, 0.001, 0.002, 0.004, 0.01, 0.016, 0.032, 0.064, 0.1, 0.256, 0.512, 1.0, 2.048, 4.096, 8.192,
-)  # fmt: skip
-"""Commit and round trip times, seconds."""
 FSYNC_BOUNDS: Final = COMMIT_BUCKETS_S
 """Durable writes, seconds."""
 LAG_BOUNDS: Final = (0.001, 0.002, 0.004, 0.01, 0.016, 0.032, 0.064, 0.1, 0.256, 0.512, 1.0, 2.0, 4.0)
 """How late the reactor calls what was due, seconds."""
-GAP_BOUNDS: Final = (0.05, 0.1, 0.2, 0.3, 0.5, 1.0, 2.0, 5.0, 10.0, 30.0)
-"""Failover gaps, seconds."""
 
 THRESHOLDS: Final = (0.01, 0.1, 1.0)
 """Seconds that alerts compare quantiles with."""
@@ -284,47 +269,6 @@ class Metrics(Identity, Security, Leadership, Log, Clients, Feeds, Peers, Disk, 
         self.collector = Collector(self)
         """Parts of the node append their groups, and what is to be called before a scrape."""
         registry.register(self.collector)
-
-
-class OwnProcess(ProcessCollector):
-    """CPU, memory and descriptors of this process, also where /proc shows processes only (`ProcSubset=pid` in the unit
-    of a deployed node). The original reads there when the machine was started, and without that it shows nothing."""
-
-    def _boot_time(self) -> float:
-        return time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)
-
-
-class PortableProcessCollector:
-    """The standard process metrics on systems other than Linux, where prometheus_client does not provide them."""
-
-    def collect(self) -> Iterator[Metric]:
-        """Yield the current values."""
-        import psutil  # noqa: PLC0415 - not needed on Linux
-
-        process = psutil.Process()
-        memory = process.memory_info()
-        yield CounterMetricFamily("process_cpu_seconds", "Total user and system CPU time.", time.process_time())
-        for name, description, value in (
-            ("virtual_memory_bytes", "Virtual memory size in bytes.", memory.vms),
-            ("resident_memory_bytes", "Resident memory size in bytes.", memory.rss),
-            ("start_time_seconds", "Start time of the process since the Unix epoch.", process.create_time()),
-            ("open_fds", "Number of open file descriptors.", process.num_fds()),
-            ("max_fds", "Maximum number of open file descriptors.", resource.getrlimit(resource.RLIMIT_NOFILE)[0]),
-        ):
-            yield GaugeMetricFamily(f"process_{name}", description, value)
-
-
-def new_registry(proc: str = "/proc") -> CollectorRegistry:
-    """A registry with the metrics of the process, of garbage collection and of the platform."""
-    disable_created_metrics()  # type: ignore[no-untyped-call]
-    registry = CollectorRegistry()
-    if hasattr(time, "CLOCK_BOOTTIME"):
-        OwnProcess(proc=proc, registry=registry)
-    else:
-        registry.register(PortableProcessCollector())
-    GCCollector(registry=registry)
-    PlatformCollector(registry=registry)
-    return registry
 
 
 def catalogue() -> list[Family]:

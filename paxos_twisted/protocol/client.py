@@ -11,8 +11,7 @@ from msgspec import Meta
 
 from paxos_twisted.common.limits import BUNDLE_MAX, FEED_TOPIC_CHARACTERS_MAX, LIMITS, NODE_ID_MAX, NODES_MAX
 from paxos_twisted.common.types import ClientId, NodeId
-from paxos_twisted.protocol.command import Command, Run, Series, array_of
-from paxos_twisted.statemachine.sessions import Refusal
+from paxos_twisted.protocol.command import Command, Refusal, Run, Series, array_of
 
 Op = TypeVar("Op")
 Result = TypeVar("Result")
@@ -98,7 +97,7 @@ REFUSALS: Final = {
     "failed": "the application has failed at this operation; nothing was changed",
     "forbidden": "you may not do this",
 }
-"""What `paxos_twisted.statemachine.sessions.Refusal` means. The replicated state holds no sentences."""
+"""What `paxos_twisted.protocol.command.Refusal` means. The replicated state holds no sentences."""
 
 FINAL_REFUSALS = frozenset(REFUSALS)
 """Reasons of `Refused` for which repeating the request cannot help."""

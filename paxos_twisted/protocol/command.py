@@ -195,3 +195,13 @@ def slice_run(body: Run, count: int, start: int, length: int) -> Run:
     if length == count:
         return body
     return b"".join(split_run(body, count)[start : start + length])
+
+
+class Refusal(msgspec.Struct, frozen=True, gc=False):
+    """This command was not applied, or changed nothing. The same on every replica."""
+
+    reason: str
+    """One word: invalid, expired, stale, window, reused, failed, quota, forbidden. `paxos_twisted.protocol.client` has
+    sentences."""
+    rights: tuple[str, ...] = ()
+    """What the operation needs, if it is forbidden."""

@@ -16,7 +16,6 @@ from paxos_twisted.common.format_version import NEWEST
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.engine import Batch, DecidedRun, DiskState, Engine, LinkState, Output, OwnPart
-from paxos_twisted.consensus.events import ApplicationFailed, failure_text
 from paxos_twisted.consensus.node_metadata import Introduction, Standing
 from paxos_twisted.consensus.read_index import ReadingMessage
 from paxos_twisted.consensus.records import SnapshotTaken
@@ -36,6 +35,7 @@ from paxos_twisted.replica.reads import Asked, Reads
 from paxos_twisted.replica.request_handler import Reception
 from paxos_twisted.replica.snapshots import Snapshots
 from paxos_twisted.replica.writes import Writes
+from paxos_twisted.statemachine.failures import ApplicationFailed, failure_text
 from paxos_twisted.statemachine.replicated_state import Picture, ReplicatedState, UnsupportedCommandError
 from paxos_twisted.statemachine.users import Outcome
 

@@ -6,13 +6,13 @@ from typing import TYPE_CHECKING, Any
 from paxos_twisted.common.limits import BYTES_PER_PRICE, ORDERS_ROOM_BYTES, SHORT_COMMAND_BYTES
 from paxos_twisted.common.types import NO_NODE, ClientId
 from paxos_twisted.consensus.engine import DiskState, Returned
-from paxos_twisted.consensus.events import ApplicationFailed, failure_text
 from paxos_twisted.protocol.client import NoLeader, Redirect, Refused, Reply, Unknown, reply_to
 from paxos_twisted.protocol.command import Command, Run, Series, array_of, as_run, split_run
 from paxos_twisted.replica.apply_queue import series_price
 from paxos_twisted.replica.interfaces import Disk
 from paxos_twisted.replica.proposal_queue import Entry
 from paxos_twisted.replica.proposer_time import ProposerTime
+from paxos_twisted.statemachine.failures import ApplicationFailed, failure_text
 from paxos_twisted.statemachine.sessions import FAILED
 
 if TYPE_CHECKING:

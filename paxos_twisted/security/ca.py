@@ -28,7 +28,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from paxos_twisted.security.identity import AUTHORITY, DATES, NODE, OPERATOR, SERIAL_BITS, USER, USERS, IdentityError
+from paxos_twisted.common.principal import NODE, OPERATOR, USER
+from paxos_twisted.security.identity import AUTHORITY, DATES, SERIAL_BITS, USERS, IdentityError
 
 DAYS: Final = 365
 AUTHORITY_DAYS: Final = 3650

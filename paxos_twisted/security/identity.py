@@ -21,20 +21,17 @@ from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from paxos_twisted.common.principal import NODE, OPERATOR, RENEW, USER, Stranger, Who
 from paxos_twisted.common.sanitize import visible
 
 FOLDER: Final = "certs"
 """Beside cluster.yml."""
 
 AUTHORITY: Final = "ca"
-OPERATOR: Final = "operator"
-"""Whoever has made the cluster."""
 
 PROMETHEUS: Final = "prometheus"
 """May see the pages of nodes without having been let in: they are needed most when the cluster can decide nothing."""
 
-NODE: Final = "node"
-USER: Final = "user"
 
 USERS: Final = re.compile(rf"(?!{AUTHORITY}$|{NODE}-)[a-z0-9][a-z0-9._-]{{0,62}}")
 """What a user can be called. His files stand beside those of the authority and the nodes."""
@@ -68,29 +65,6 @@ LOOK_S: Final = 10.0
 
 class IdentityError(ValueError):
     """A certificate, a key or an authority cannot be used. The text is a sentence for people."""
-
-
-class Stranger(Exception):
-    """The other side has not proved that it is who it should be. The text says what is wrong with it: "it …"."""
-
-
-class Who(NamedTuple):
-    """Whom a certificate names."""
-
-    cluster: str
-    kind: str
-    """NODE or USER."""
-    name: str
-    issued_ms: int = 0
-    """When the certificate was made, since 1970; 0: it does not say."""
-
-    @property
-    def uri(self) -> str:
-        """As it stands in the certificate."""
-        return f"spiffe://{self.cluster}/{self.kind}/{self.name}"
-
-    def __str__(self) -> str:
-        return f"{self.kind} {self.name}"
 
 
 GUEST: Final = Who("", "somebody", "without a certificate")
@@ -149,9 +123,6 @@ class Papers(NamedTuple):
         if left_s > WARN_S:
             return ""
         return f"{self.file} {'ends' if left_s > 0 else 'ended'} on {day(self.ends_s)}; {RENEW}"
-
-
-RENEW: Final = "where the cluster was made, type: paxosctl certs renew"
 
 
 MAKE: Final = (

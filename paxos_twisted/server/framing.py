@@ -12,9 +12,9 @@ from twisted.python.failure import Failure
 
 from paxos_twisted.common.limits import LINGER_S
 from paxos_twisted.common.portability import read_tcp_rtt_ms, tune_keepalive
+from paxos_twisted.common.principal import Who
 from paxos_twisted.protocol.frames import HEADER_BYTES, FrameError, FrameReader
 from paxos_twisted.protocol.json_lines import line_of
-from paxos_twisted.security.identity import Who
 from paxos_twisted.server.connection_limits import LOOK_BYTES, Places
 from paxos_twisted.server.connections import Connections
 from paxos_twisted.transport.interfaces import DelayedCall, Transport

@@ -3,6 +3,7 @@
 import msgspec
 
 from paxos_twisted.common.format_version import NEWEST
+from paxos_twisted.common.principal import NODE, Who
 from paxos_twisted.common.sanitize import visible
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.protocol.handshake import (
@@ -14,7 +15,7 @@ from paxos_twisted.protocol.handshake import (
     PeerWelcome,
     Rejected,
 )
-from paxos_twisted.security.identity import NODE, Identity, Who
+from paxos_twisted.security.identity import Identity
 
 _hello: msgspec.msgpack.Decoder[Hello] = msgspec.msgpack.Decoder(Hello)
 _peer_greeting: msgspec.msgpack.Decoder[PeerGreeting] = msgspec.msgpack.Decoder(PeerGreeting)

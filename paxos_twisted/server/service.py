@@ -37,7 +37,8 @@ from paxos_twisted.consensus.events import Event
 from paxos_twisted.consensus.node_metadata import Standing, backup_of
 from paxos_twisted.observability.events import Events
 from paxos_twisted.observability.metric_types import Labels
-from paxos_twisted.observability.metrics import Metrics, new_registry
+from paxos_twisted.observability.metrics import Metrics
+from paxos_twisted.observability.registry import new_registry
 from paxos_twisted.protocol.command import Seal
 from paxos_twisted.replica.driver import TICK_MS, Driver
 from paxos_twisted.replica.epoch_transition import arrive

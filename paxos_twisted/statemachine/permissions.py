@@ -3,9 +3,9 @@
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from paxos_twisted.protocol.command import Series
+from paxos_twisted.protocol.command import Refusal, Series
 from paxos_twisted.statemachine.application import Application
-from paxos_twisted.statemachine.sessions import FORBIDDEN, Refusal
+from paxos_twisted.statemachine.sessions import FORBIDDEN
 from paxos_twisted.statemachine.users import Users
 
 

@@ -11,11 +11,11 @@ from msgspec import Meta
 
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NO_SLOT, Slot
-from paxos_twisted.consensus.events import ApplicationFailed, failure_text
 from paxos_twisted.protocol.command import (
     CLIENT_ID_MAX,
     Barrier,
     Command,
+    Refusal,
     Seal,
     Series,
     UserChange,
@@ -23,9 +23,10 @@ from paxos_twisted.protocol.command import (
     request_type,
 )
 from paxos_twisted.statemachine.application import Application
+from paxos_twisted.statemachine.failures import ApplicationFailed, failure_text
 from paxos_twisted.statemachine.permissions import Rights
 from paxos_twisted.statemachine.quotas import Owners
-from paxos_twisted.statemachine.sessions import FAILED, KEPT, Refusal, Sessions
+from paxos_twisted.statemachine.sessions import FAILED, KEPT, Sessions
 from paxos_twisted.statemachine.table import Note, Parts, Rows, undo
 from paxos_twisted.statemachine.users import Users, user_of
 

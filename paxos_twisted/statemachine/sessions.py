@@ -47,7 +47,7 @@ import msgspec
 
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NO_SLOT, Slot
-from paxos_twisted.protocol.command import Command, Series
+from paxos_twisted.protocol.command import Command, Refusal, Series
 from paxos_twisted.statemachine.table import Parts, Rows
 from paxos_twisted.statemachine.users import giving_way, user_of
 
@@ -90,16 +90,6 @@ class PackedSession(msgspec.Struct, array_like=True, gc=False):
     active: Slot
     low: int
     answers: msgspec.Raw
-
-
-class Refusal(msgspec.Struct, frozen=True, gc=False):
-    """This command was not applied, or changed nothing. The same on every replica."""
-
-    reason: str
-    """One word: invalid, expired, stale, window, reused, failed, quota, forbidden. `paxos_twisted.protocol.client` has
-    sentences."""
-    rights: tuple[str, ...] = ()
-    """What the operation needs, if it is forbidden."""
 
 
 FAILED: Final = Refusal("failed")

@@ -21,9 +21,9 @@ import msgspec
 from msgspec.structs import replace
 
 from paxos_twisted.common.limits import DATES_MAX, USERS_MAX, WRONG_CLOCK_MS
+from paxos_twisted.common.principal import NODE, OPERATOR, RENEW, Stranger, Who
 from paxos_twisted.common.types import ClientId
 from paxos_twisted.protocol.command import CLIENT_ID_MAX, UserChange
-from paxos_twisted.security.identity import NODE, OPERATOR, RENEW, Stranger, Who
 from paxos_twisted.statemachine.table import Table
 
 Holder = TypeVar("Holder")

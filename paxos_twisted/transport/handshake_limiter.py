@@ -10,7 +10,7 @@ from typing import Final
 
 from twisted.logger import Logger
 
-from paxos_twisted.security.identity import Who
+from paxos_twisted.common.principal import Who
 from paxos_twisted.transport.interfaces import Clock
 
 _log = Logger()

@@ -26,7 +26,8 @@ from twisted.internet.protocol import ClientFactory, Factory, Protocol, connecti
 from twisted.python.failure import Failure
 from zope.interface import directlyProvides, providedBy  # type: ignore[import-untyped]
 
-from paxos_twisted.security.identity import GUEST, NODE, Certificate, Identity, Papers, Stranger, Who, why_not
+from paxos_twisted.common.principal import NODE, Stranger, Who
+from paxos_twisted.security.identity import GUEST, Certificate, Identity, Papers, why_not
 from paxos_twisted.transport.handshake_limiter import HandshakeRateLimiter
 from paxos_twisted.transport.interfaces import Clock
 

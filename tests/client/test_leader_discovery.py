@@ -8,10 +8,11 @@ import pytest
 
 from paxos_twisted.apps.bank.state_machine import BankResult
 from paxos_twisted.common.limits import NODE_ID_MAX
+from paxos_twisted.common.principal import NODE, Who
 from paxos_twisted.common.types import ClientId
 from paxos_twisted.protocol.client import AT_LEADER, Answer, AnswerBundle, Members, NoLeader
 from paxos_twisted.security.ca import issue
-from paxos_twisted.security.identity import NODE, Identity, Who
+from paxos_twisted.security.identity import Identity
 from paxos_twisted_client.connection import REDIRECT, TIMEOUT_DIAL, TIMEOUT_READ
 from paxos_twisted_client.limits import HOPS_MAX, SPARE_S
 from paxos_twisted_client.session import Session

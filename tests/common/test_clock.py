@@ -46,7 +46,7 @@ DATES = {
     ("paxos_twisted/storage/sqlite_store.py", "time.time_ns"): "when the last record was written, for a rescue",
     ("paxos_twisted/server/web/http.py", "time.time_ns"): "/clock: what time it is here",
     ("paxos_twisted/observability/logs.py", "time.time"): "the date of a line",
-    ("paxos_twisted/observability/metrics.py", "time.time"): "when the machine was started",
+    ("paxos_twisted/observability/registry.py", "time.time"): "when the machine was started",
     ("lab/paxos_twisted_lab/local/faulty_node.py", "time.time"): "sets a clock ahead",
     ("lab/paxos_twisted_lab/local/faulty_node.py", "time.time_ns"): "the same",
     ("ansible/library/paxos_facts.py", "time.time"): "compares the machines' dates",

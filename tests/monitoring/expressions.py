@@ -11,7 +11,8 @@ from grafana import queries
 from grafana.__main__ import HERE
 from grafana.layout import FOLDER
 from paxos_twisted.observability.metric_types import Source
-from paxos_twisted.observability.metrics import catalogue, new_registry
+from paxos_twisted.observability.metrics import catalogue
+from paxos_twisted.observability.registry import new_registry
 from paxos_twisted_client.cli.metrics import BenchMetrics
 from prometheus.__main__ import FOLDER as RULES
 from prometheus.recording import RECORDINGS

@@ -13,7 +13,8 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from paxos_twisted.consensus.events import LeaderChanged
 from paxos_twisted.observability.metric_types import Family, Group, Histogram, Labels, counter, histogram
-from paxos_twisted.observability.metrics import LEADER_CAUSES, THRESHOLDS, Metrics, catalogue, document, new_registry
+from paxos_twisted.observability.metrics import LEADER_CAUSES, THRESHOLDS, Metrics, catalogue, document
+from paxos_twisted.observability.registry import new_registry
 
 ROOT = Path(__file__).resolve().parents[2]
 

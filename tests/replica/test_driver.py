@@ -14,7 +14,7 @@ from paxos_twisted.common.types import ClientId, NodeId, Slot
 from paxos_twisted.consensus.engine import DecidedRun, DiskState, LinkState
 from paxos_twisted.consensus.epaxos.replica import EPaxos
 from paxos_twisted.consensus.epaxos.settings import Settings as EPaxosSettings
-from paxos_twisted.consensus.events import ApplicationFailed, Event
+from paxos_twisted.consensus.events import Event
 from paxos_twisted.consensus.multipaxos import MultiPaxos, Settings
 from paxos_twisted.consensus.multipaxos.messages import Accept, HeartbeatReply, HeartbeatRequest, Learn, Promise
 from paxos_twisted.consensus.records import Record, SnapshotPiece, SnapshotTaken, Voted
@@ -24,6 +24,7 @@ from paxos_twisted.protocol.command import Command, Series
 from paxos_twisted.replica import proposal_queue as intake_module
 from paxos_twisted.replica.driver import SLOW_MS, TICK_MS, Driver
 from paxos_twisted.replica.request_handler import RETRY_AFTER_MS
+from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 MEMBERS = (NodeId(1), NodeId(2), NodeId(3))

@@ -34,6 +34,7 @@ from twisted.python.failure import Failure
 
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.format_version import NEWEST
+from paxos_twisted.common.principal import Who
 from paxos_twisted.common.types import Slot
 from paxos_twisted.config.certificates import make_certificates
 from paxos_twisted.config.config import ConfigError, parse
@@ -46,7 +47,7 @@ from paxos_twisted.protocol.frames import FrameError, FrameReader, frame
 from paxos_twisted.protocol.handshake import PeerHello
 from paxos_twisted.protocol.json_lines import line_of
 from paxos_twisted.security.ca import issue
-from paxos_twisted.security.identity import GUEST, Identity, Who, node_file
+from paxos_twisted.security.identity import GUEST, Identity, node_file
 from paxos_twisted.server.handshake import GreetingError, read_hello
 from paxos_twisted.server.service import make_node
 from paxos_twisted.server.web.authorization import RIGHTS

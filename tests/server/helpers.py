@@ -16,6 +16,7 @@ from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.format_version import NEWEST
 from paxos_twisted.common.limits import LIMITS, PRICE_FOR_LITTLE
+from paxos_twisted.common.principal import Who
 from paxos_twisted.common.types import ClientId, NodeId
 from paxos_twisted.consensus.engine import LinkState
 from paxos_twisted.consensus.multipaxos.messages import Accept, HeartbeatRequest, Learn, Message
@@ -31,7 +32,6 @@ from paxos_twisted.protocol.handshake import (
     PeerWelcome,
     Rejected,
 )
-from paxos_twisted.security.identity import Who
 from paxos_twisted.server.clients.admission import AskedReads
 from paxos_twisted.server.clients.port import ClientPort, operations_of
 from paxos_twisted.server.connections import Connections

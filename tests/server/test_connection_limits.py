@@ -16,9 +16,9 @@ from paxos_twisted.common.limits import (
     OPERATOR_CONNECTIONS_MAX,
     STRANGERS_BYTES_MAX,
 )
+from paxos_twisted.common.principal import Who
 from paxos_twisted.protocol.command import UserChange
 from paxos_twisted.protocol.frames import FrameReader, frame
-from paxos_twisted.security.identity import Who
 from paxos_twisted.server.connection_limits import DESCRIPTORS_WANTED, LOOK_BYTES, Room
 from tests.server.helpers import ME, TWO, FakeTransport, Shell, encode, heartbeat, read_greeting, request
 

@@ -18,10 +18,10 @@ from paxos_twisted.apps.chat.state_machine import Remove as RemoveRoom
 from paxos_twisted.apps.kv import state_machine as kv
 from paxos_twisted.apps.kv.state_machine import CompareAndSet, Delete, Get, KeyValueStore, List, Put
 from paxos_twisted.common.types import ClientId, Slot
-from paxos_twisted.protocol.command import Command, Series
+from paxos_twisted.protocol.command import Command, Refusal, Series
 from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, digest_of, pieces_of
-from paxos_twisted.statemachine.sessions import FAILED, Refusal
+from paxos_twisted.statemachine.sessions import FAILED
 
 CLIENT = ClientId(7)
 

@@ -12,9 +12,8 @@ from paxos_twisted.common.limits import LIMITS, SERIES_MAX, SERIES_RESULT_BYTES_
 from paxos_twisted.common.types import ClientId, NodeId, Slot
 from paxos_twisted.consensus.engine import Batch
 from paxos_twisted.consensus.multipaxos import Promise, Proposer
-from paxos_twisted.protocol.command import Command, Series, array_of, as_run, split_run
+from paxos_twisted.protocol.command import Command, Refusal, Series, array_of, as_run, split_run
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, pieces_of
-from paxos_twisted.statemachine.sessions import Refusal
 
 ONE = ClientId(7)
 

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, WITHDRAW, Bank, BankOp, BankResult
 from paxos_twisted.common.limits import LIMITS, SNAPSHOT_PIECE_BYTES_MAX, Limits
 from paxos_twisted.common.types import ClientId, Slot
-from paxos_twisted.protocol.command import NOOP, Command, Seal, array_of
+from paxos_twisted.protocol.command import NOOP, Command, Refusal, Seal, array_of
 from paxos_twisted.statemachine.replicated_state import (
     ReplicatedState,
     SnapshotError,
@@ -19,7 +19,6 @@ from paxos_twisted.statemachine.replicated_state import (
     is_refusal,
     pieces_of,
 )
-from paxos_twisted.statemachine.sessions import Refusal
 
 EXPIRY = 100_000
 

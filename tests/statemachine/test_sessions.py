@@ -15,8 +15,8 @@ import pytest
 
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NO_SLOT, ClientId, Slot
-from paxos_twisted.protocol.command import Command
-from paxos_twisted.statemachine.sessions import PackedSession, Refusal, Session, Sessions
+from paxos_twisted.protocol.command import Command, Refusal
+from paxos_twisted.statemachine.sessions import PackedSession, Session, Sessions
 from paxos_twisted.statemachine.users import session_id
 
 MARK = crc32(msgspec.msgpack.encode("op"))

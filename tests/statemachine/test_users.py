@@ -14,11 +14,10 @@ from paxos_twisted.apps.bank.state_machine import (
     Told,
 )
 from paxos_twisted.apps.registry import APPLICATIONS
+from paxos_twisted.common.principal import Stranger, Who
 from paxos_twisted.common.types import NO_SLOT, ClientId, Slot
-from paxos_twisted.protocol.command import Command, Series, UserChange
-from paxos_twisted.security.identity import Stranger, Who
+from paxos_twisted.protocol.command import Command, Refusal, Series, UserChange
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, digest_of, pieces_of
-from paxos_twisted.statemachine.sessions import Refusal
 from paxos_twisted.statemachine.users import Outcome, covers, session_id, user_of
 
 

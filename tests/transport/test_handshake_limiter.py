@@ -11,9 +11,10 @@ from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 
+from paxos_twisted.common.principal import Who
 from paxos_twisted.protocol.command import UserChange
 from paxos_twisted.security.ca import issue
-from paxos_twisted.security.identity import GUEST, Identity, Who
+from paxos_twisted.security.identity import GUEST, Identity
 from paxos_twisted.server.clients.authentication import LogIn
 from paxos_twisted.statemachine.users import Users
 from paxos_twisted.transport.handshake_limiter import ADDRESSES_MAX, LONG_LIVED_S

@@ -28,9 +28,9 @@ from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.clock import monotonic_reactor
 from paxos_twisted.common.limits import COMMAND_BYTES_MAX, SERIES_MAX
+from paxos_twisted.common.principal import OPERATOR
 from paxos_twisted.common.process import GC_THRESHOLD, tune_garbage_collection
 from paxos_twisted.common.stdio import EXIT_INTERRUPTED, OutputError, tell_unwritten
-from paxos_twisted.security.identity import OPERATOR
 from paxos_twisted_client.cli.arguments import DataCommand
 from paxos_twisted_client.cli.bench import Bench, BenchPlan, Mark
 from paxos_twisted_client.cli.cli_options import Settings, shared_options

@@ -24,8 +24,9 @@ from twisted.web.server import Site
 from paxos_twisted.checker.failover import model
 from paxos_twisted.checker.failover.breakdown import CLIENT_TIMEOUT, FIRST_COMMIT, RECONNECT, client_phases
 from paxos_twisted.common.clock import date_ns
+from paxos_twisted.observability.buckets import COMMIT_BOUNDS, GAP_BOUNDS
 from paxos_twisted.observability.metric_types import APP, Collector, Group, Histogram, Labels, counter, gauge, histogram
-from paxos_twisted.observability.metrics import COMMIT_BOUNDS, GAP_BOUNDS, new_registry
+from paxos_twisted.observability.registry import new_registry
 from paxos_twisted_client.cli.statistics import GapMeter
 from paxos_twisted_client.connection import CAUSES, NS
 from paxos_twisted_client.pool import Pool

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from paxos_twisted.common.address import Address, parse_address
+from paxos_twisted.common.principal import USER, Who
 from paxos_twisted.common.types import ClientId, NodeId
 from paxos_twisted.protocol.client import ANY_AGE
 from paxos_twisted.protocol.frames import FrameReader
-from paxos_twisted.security.identity import USER, Who
 from paxos_twisted_client.connection import REDIRECT
 from paxos_twisted_client.pool import Move, Pool
 from paxos_twisted_client.session import OK, REFUSED, Request

@@ -11,7 +11,7 @@ from paxos_twisted import __version__
 from paxos_twisted.common.format_version import NEWEST
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import DiskState, Engine, LinkState, LogDamaged
-from paxos_twisted.consensus.events import ApplicationFailed, Event, PeerRefused, Shut
+from paxos_twisted.consensus.events import Event, PeerRefused, Shut
 from paxos_twisted.consensus.node_metadata import Introduction
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.observability.events import Events
@@ -20,6 +20,7 @@ from paxos_twisted.replica.cluster_clock import AgreedTime
 from paxos_twisted.replica.driver import TICK_MS, Driver
 from paxos_twisted.replica.fail_stop import Inputs
 from paxos_twisted.statemachine.application import Application
+from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.storage.backup import Head, stream
 from paxos_twisted.storage.directory import first_state

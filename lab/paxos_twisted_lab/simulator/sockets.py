@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.error import ConnectionAborted, ConnectionDone, ConnectionLost, ConnectionRefusedError
 from twisted.python.failure import Failure
 
-from paxos_twisted.security.identity import Who
+from paxos_twisted.common.principal import Who
 from paxos_twisted_lab.simulator.scheduler import Action, Scheduler
 
 LATENCY_MS: Final = (1, 3)

@@ -10,8 +10,9 @@ from collections import Counter
 from typing import Final
 
 from paxos_twisted.common.limits import GUESSES_MAX, USERS_MAX
+from paxos_twisted.common.principal import Stranger, Who
 from paxos_twisted.common.sanitize import visible
-from paxos_twisted.security.identity import GUEST, Stranger, Who, day
+from paxos_twisted.security.identity import GUEST, day
 from paxos_twisted.statemachine.users import Users, digest_of
 from paxos_twisted.transport.interfaces import Clock
 

@@ -16,9 +16,9 @@ from paxos_twisted.common.limits import (
     LIMITS,
     Limits,
 )
+from paxos_twisted.common.principal import Stranger
 from paxos_twisted.common.types import NO_NODE, ClientId, NodeId, Slot
 from paxos_twisted.consensus.engine import LinkState
-from paxos_twisted.consensus.events import failure_text
 from paxos_twisted.protocol.client import (
     Answer,
     AnswerBundle,
@@ -37,10 +37,9 @@ from paxos_twisted.protocol.client import (
     refused,
     reply_to,
 )
-from paxos_twisted.protocol.command import Command, Seat, Series, request_type
+from paxos_twisted.protocol.command import Command, Refusal, Seat, Series, request_type
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, ClientWelcome, Rejected, UserWelcome
 from paxos_twisted.protocol.json_lines import LineReader
-from paxos_twisted.security.identity import Stranger
 from paxos_twisted.server.clients.admission import SERIES, Arrivals, AskedReads
 from paxos_twisted.server.clients.authentication import LogIn
 from paxos_twisted.server.clients.client_stream import RETRY_AFTER_MS, Arrival, Caller, ClientStream
@@ -50,7 +49,7 @@ from paxos_twisted.server.connections import Connections
 from paxos_twisted.server.framing import FrameConnection, notice_silence
 from paxos_twisted.server.handshake import LocalNode
 from paxos_twisted.statemachine.application import Application
-from paxos_twisted.statemachine.sessions import Refusal
+from paxos_twisted.statemachine.failures import failure_text
 from paxos_twisted.statemachine.users import Users
 
 _log = Logger()

@@ -16,9 +16,8 @@ from typing import Any, Final, Protocol
 from paxos_twisted.common.limits import FEED_EVENTS_PER_FRAME_MAX, FEEDS_PER_CONNECTION_MAX
 from paxos_twisted.common.types import NO_NODE, NodeId
 from paxos_twisted.protocol.client import Events, Follow, Unfollow
-from paxos_twisted.protocol.command import Command, Series
+from paxos_twisted.protocol.command import Command, Refusal, Series
 from paxos_twisted.statemachine.application import Application
-from paxos_twisted.statemachine.sessions import Refusal
 
 FRAMES_AT_ONCE: Final = 16
 """Different frames that are made in one turn, roughly: each may hold a hundred long events. The others follow in the

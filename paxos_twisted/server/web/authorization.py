@@ -7,9 +7,10 @@ from typing import Any, Final
 import msgspec
 from twisted.logger import Logger
 
+from paxos_twisted.common.principal import NODE, OPERATOR, Stranger, Who
 from paxos_twisted.common.sanitize import visible
 from paxos_twisted.replica.driver import Driver
-from paxos_twisted.security.identity import GUEST, NODE, OPERATOR, PROMETHEUS, Stranger, Who
+from paxos_twisted.security.identity import GUEST, PROMETHEUS
 from paxos_twisted.server.assemble import Parts
 from paxos_twisted.server.web.audit import Audit, Given
 from paxos_twisted.server.web.http import LOOK, Refusal

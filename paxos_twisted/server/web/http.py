@@ -26,11 +26,11 @@ from twisted.web.server import NOT_DONE_YET, Request, Site
 
 from paxos_twisted import __version__
 from paxos_twisted.common.limits import HTTP_ANSWER_S, HTTP_BODY_BYTES_MAX, HTTP_CONNECTIONS_MAX, HTTP_REQUEST_S
+from paxos_twisted.common.principal import Stranger, Who
 from paxos_twisted.common.sanitize import on_page, visible, visible_json
 from paxos_twisted.observability.metric_types import exposition
 from paxos_twisted.protocol.frames import frame
 from paxos_twisted.protocol.handshake import Rejected
-from paxos_twisted.security.identity import Stranger, Who
 from paxos_twisted.server.web.stream import Stream
 from paxos_twisted.transport.interfaces import Clock, DelayedCall
 

@@ -5,8 +5,8 @@ from collections import Counter
 import pytest
 
 from paxos_twisted.common.limits import PRICE_FOR_LITTLE
+from paxos_twisted.common.principal import Who
 from paxos_twisted.protocol.command import UserChange
-from paxos_twisted.security.identity import Who
 from paxos_twisted.statemachine.users import session_id, user_of
 from tests.server.helpers import Shell, request
 

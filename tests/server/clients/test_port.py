@@ -22,6 +22,7 @@ from paxos_twisted.common.limits import (
     SESSIONS_PER_CONNECTION_MAX,
     USERS_MAX,
 )
+from paxos_twisted.common.principal import Stranger, Who
 from paxos_twisted.common.types import NO_NODE, ClientId, NodeId
 from paxos_twisted.consensus.engine import LinkState
 from paxos_twisted.protocol.client import (
@@ -41,14 +42,13 @@ from paxos_twisted.protocol.client import (
     Reply,
     Unknown,
 )
-from paxos_twisted.protocol.command import NOOP, Command, UserChange
+from paxos_twisted.protocol.command import NOOP, Command, Refusal, UserChange
 from paxos_twisted.protocol.frames import frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientWelcome, Rejected, UserWelcome
-from paxos_twisted.security.identity import GUEST, Stranger, Who
+from paxos_twisted.security.identity import GUEST
 from paxos_twisted.server.clients.admission import BYTES_PER_LOOK, CUT_AT_ONCE
 from paxos_twisted.server.clients.client_stream import RETRY_AFTER_MS
 from paxos_twisted.server.clients.port import ELECTION_S, WORKING_S
-from paxos_twisted.statemachine.sessions import Refusal
 from paxos_twisted.statemachine.users import digest_of, session_id
 from tests.server.helpers import (
     ME,

@@ -14,10 +14,9 @@ from paxos_twisted.apps.chat.state_machine import Chat, ChatError, Message, Post
 from paxos_twisted.common.limits import FEED_BUFFER_BYTES, FEED_EVENTS_PER_FRAME_MAX, FEEDS_PER_CONNECTION_MAX
 from paxos_twisted.common.types import NO_NODE, ClientId, NodeId
 from paxos_twisted.protocol.client import Events, Follow, Unfollow
-from paxos_twisted.protocol.command import Command
+from paxos_twisted.protocol.command import Command, Refusal
 from paxos_twisted.server.clients.reply_delay import AnswerDelay
 from paxos_twisted.server.clients.subscriptions import FOLLOWERS_AT_ONCE, FRAMES_AT_ONCE, Feeds
-from paxos_twisted.statemachine.sessions import Refusal
 from paxos_twisted_client.subscription import PROBE_S, Feed
 
 _events = msgspec.msgpack.Decoder(Events[Message]).decode

@@ -4,11 +4,11 @@ from unittest.mock import Mock
 
 import pytest
 
+from paxos_twisted.common.principal import Who
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.node_metadata import Standing
 from paxos_twisted.protocol.command import Seat
 from paxos_twisted.replica.log_tail import Tail
-from paxos_twisted.security.identity import Who
 from paxos_twisted.server.web.authorization import LAST_WORDS_MS, Guard
 from paxos_twisted.server.web.http import Refusal
 from paxos_twisted.statemachine.users import Users

@@ -1,0 +1,55 @@
+"""The Prometheus registry with process metrics, shared by nodes and clients."""
+
+import resource
+import time
+from collections.abc import Iterator
+
+from prometheus_client import (
+    CollectorRegistry,
+    GCCollector,
+    PlatformCollector,
+    ProcessCollector,
+    disable_created_metrics,
+)
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+
+
+class OwnProcess(ProcessCollector):
+    """CPU, memory and descriptors of this process, also where /proc shows processes only (`ProcSubset=pid` in the unit
+    of a deployed node). The original reads there when the machine was started, and without that it shows nothing."""
+
+    def _boot_time(self) -> float:
+        return time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)
+
+
+class PortableProcessCollector:
+    """The standard process metrics on systems other than Linux, where prometheus_client does not provide them."""
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield the current values."""
+        import psutil  # noqa: PLC0415 - not needed on Linux
+
+        process = psutil.Process()
+        memory = process.memory_info()
+        yield CounterMetricFamily("process_cpu_seconds", "Total user and system CPU time.", time.process_time())
+        for name, description, value in (
+            ("virtual_memory_bytes", "Virtual memory size in bytes.", memory.vms),
+            ("resident_memory_bytes", "Resident memory size in bytes.", memory.rss),
+            ("start_time_seconds", "Start time of the process since the Unix epoch.", process.create_time()),
+            ("open_fds", "Number of open file descriptors.", process.num_fds()),
+            ("max_fds", "Maximum number of open file descriptors.", resource.getrlimit(resource.RLIMIT_NOFILE)[0]),
+        ):
+            yield GaugeMetricFamily(f"process_{name}", description, value)
+
+
+def new_registry(proc: str = "/proc") -> CollectorRegistry:
+    """A registry with the metrics of the process, of garbage collection and of the platform."""
+    disable_created_metrics()  # type: ignore[no-untyped-call]
+    registry = CollectorRegistry()
+    if hasattr(time, "CLOCK_BOOTTIME"):
+        OwnProcess(proc=proc, registry=registry)
+    else:
+        registry.register(PortableProcessCollector())
+    GCCollector(registry=registry)
+    PlatformCollector(registry=registry)
+    return registry
