@@ -122,9 +122,10 @@ test-conda: ## run the demo on conda-forge's Python 3.14, which lacks some Linux
 	  micromamba create --quiet --yes --prefix "$$scratch/conda" --override-channels --channel conda-forge python=3.14; \
 	  $(MAKE) --no-print-directory demo PYTHON="$$scratch/conda/bin/python" VENV="$$scratch/venv"
 
-lint: $(DEV) ## style, format and types
+lint: $(DEV) ## style, format, import layers and types
 	@$(BIN)/ruff check .
 	@$(BIN)/ruff format --check .
+	@$(BIN)/lint-imports --no-logo
 	@$(BIN)/mypy
 
 sim: $(READY) ## simulate whole clusters under faults, one run a seed (make sim SEEDS=10000 ENGINE=epaxos NODES=5)
@@ -172,6 +173,6 @@ wheel: $(READY) ## build dist/*.whl
 	@ls dist/*.whl
 
 clean: ## remove what these commands made, except recorded reports
-	rm -rf $(VENV) build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf $(VENV) build dist .mypy_cache .ruff_cache .import_linter_cache .pytest_cache .hypothesis
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 	find . -name dropin.cache -delete

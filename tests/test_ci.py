@@ -48,8 +48,8 @@ def test_workflows_pass_actionlint() -> None:
 def test_tier_selection_and_skips(tmp_path: Path, tier: str, ci: str, outcomes: dict[str, str], status: int) -> None:
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
     shutil.copy(ROOT / "tests" / "conftest.py", tmp_path)
-    (tmp_path / "test_recording_sampler.py").write_text(SAMPLE)
-    command = [sys.executable, "-m", "pytest", "-v", "-rN", f"--tier={tier}", "test_recording_sampler.py"]
+    (tmp_path / "test_sample.py").write_text(SAMPLE)
+    command = [sys.executable, "-m", "pytest", "-v", "-rN", f"--tier={tier}", "test_sample.py"]
     result = subprocess.run(
         command, cwd=tmp_path, env=os.environ | {"CI": ci}, capture_output=True, text=True, check=False
     )
