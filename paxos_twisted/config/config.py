@@ -118,6 +118,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     """Connections are, and everybody proves who he is."""
     has_open_pages: bool = False
     """Those that only show something answer everybody nevertheless."""
+    bench_metrics_port: int | None = None
+    """The port on which benchmark clients export metrics. Nodes ignore it."""
     warnings: tuple[str, ...] = ()
     """What works but is probably not meant so."""
 
@@ -325,6 +327,7 @@ def _checked(file: ClusterFile, path: Path, name: str, report: Report) -> Config
         nodes=nodes,
         is_encrypted=file.security == "tls",
         has_open_pages=file.pages == "open",
+        bench_metrics_port=file.bench_metrics_port,
         warnings=tuple(report.warnings),
     )
 

@@ -52,6 +52,8 @@ def effective(config: Config, node_id: int | None = None) -> str:
         "security": "tls" if config.is_encrypted else "clear",
         "pages": "open" if config.has_open_pages else "closed",
     }
+    if config.bench_metrics_port is not None:
+        keys["bench_metrics_port"] = config.bench_metrics_port
     lines = [f"{name}: {as_yaml(value)}" for name, value in keys.items()]
     lines += ["nodes:", *(_node(node.id, node.address, node.http, str(node.data_dir)) for node in config.nodes)]
     return "\n".join([*head, *lines, ""])

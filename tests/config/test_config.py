@@ -580,10 +580,11 @@ def test_impossible_configuration_is_not_made(arguments: dict[str, object]) -> N
 
 @pytest.mark.parametrize("engine", ["multipaxos", "epaxos", "primary-backup"])
 def test_effective_configuration_reads_back_to_the_same(engine: str) -> None:
-    detector = "detector: {delay: 61s, delta: 1250ms}\n"
-    config = parse(make_config(1, engine=engine, directory="it's: #odd", more=detector))
+    settings = "detector: {delay: 61s, delta: 1250ms}\nbench_metrics_port: 9200\n"
+    config = parse(make_config(1, engine=engine, directory="it's: #odd", more=settings))
     again = parse(config.effective(1), "/elsewhere/cluster.yml")
     assert (again.shared, again.nodes, again.profile) == (config.shared, config.nodes, config.profile)
+    assert again.bench_metrics_port == 9200
     assert config.shared.digest() in config.effective()
     shown = yaml.safe_load(config.effective())
     assert set(shown) >= set(keys_of(ClusterFile)) - {"alpha", "multipaxos", "epaxos", "primary_backup"}
