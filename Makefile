@@ -92,12 +92,16 @@ test: lint ## run before every commit: lint, types, unit tests, the simulator an
 	@$(PYTEST) --tier=quick -n $(CPUS) --dist worksteal
 
 # The virtual lab and the containers spend much of their time waiting, so other tests run beside them.
-RUN_TOGETHER := --no-print-directory --keep-going --jobs 2 --output-sync=recurse
+SUBMAKE_FLAGS := --no-print-directory --keep-going
 test-all: $(DEV) $(VENV)/.ansible $(VENV)/.lab ## make test and all other tiers (needs root and the tools that .ci/run installs)
-	@status=0; for stage in test 'test-lab test-extended test-conda' 'test-integration test-containers'; do \
-	  echo "Running $$stage ($$SECONDS s elapsed) ..."; \
-	  $(MAKE) $(RUN_TOGETHER) $$stage || status=1; \
-	done; exit $$status
+	@status=0; \
+	  $(MAKE) $(SUBMAKE_FLAGS) --jobs 2 --output-sync test-lab test-beside-lab || status=1; \
+	  $(MAKE) $(SUBMAKE_FLAGS) --jobs 2 --output-sync test-integration test-containers || status=1; \
+	  echo "test-all finished in $$SECONDS s with exit status $$status"; exit $$status
+
+.PHONY: test-beside-lab
+test-beside-lab:
+	@status=0; for target in test test-extended test-conda; do $(MAKE) $(SUBMAKE_FLAGS) $$target || status=1; done; exit $$status
 
 test-extended: $(DEV) $(VENV)/.ansible $(VENV)/.lab ## all mutants, long searches, alert rules and playbook checks
 	@nice $(PYTEST) --tier=extended -n $(CPUS) --dist worksteal --durations 5

@@ -428,7 +428,9 @@ class World:
             assert all(self.executed[client, seq] == answer for seq, answer in answers.items())
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize(
+    "seed", [pytest.param(seed, marks=pytest.mark.long if seed >= 8 else ()) for seed in range(40)]
+)
 def test_against_a_memory_without_end(seed: int) -> None:
     world = World(seed)
     world.run(steps=4000)
