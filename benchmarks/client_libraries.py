@@ -1,11 +1,10 @@
-"""The clients that people really use, each against its own cluster: bankclient, kazoo (ZooKeeper), etcd3 (etcd).
+"""Benchmark of real clients, each against its own cluster: bankclient, kazoo (ZooKeeper) and etcd3 (etcd).
 
     python -m benchmarks client-libraries [--seconds 2] [--rounds 5] [--markdown FILE]
 
-One client process each, on one connection unless said otherwise, a fixed number of requests under way; the loads in
-turns. The table has medians and, behind ±, half the range, and shows what the client itself costs beside the servers:
-ours has to stay below what its leader spends. A client library that is not installed (dependency group bench) is
-skipped with a sentence.
+Each client is one process that keeps a fixed number of requests in flight, on one connection unless stated otherwise.
+Workloads are interleaved. The table reports the median ± half the range and compares client and server CPU time;
+bankclient should use less than the leader. Libraries that are not installed (dependency group `bench`) are skipped.
 """
 
 import importlib
@@ -46,7 +45,7 @@ OURS: Final = [
     ("8 × 32", 30.0, ["--clients", "8", "--outstanding", "32"]),
     ("1 × 4 batches of 8190", 200.0, ["--batch", "8190", "--outstanding", "4"]),
 ]
-"""What is shown, thousands of transactions for a second of load, and the words of the bench."""
+"""`(label, thousands of transactions per second of run time, bankclient arguments)` for each workload."""
 OTHERS: Final = [Load(1, 1), Load(1, 32)]
 COLUMNS: Final = (
     "client", "load", "commands/s", "p50 ms", "p99 ms", "client µs", "leader µs", "client : leader", "all servers µs"
@@ -54,35 +53,35 @@ COLUMNS: Final = (
 
 
 class Cost(NamedTuple):
-    """What one measurement found; CPU times are µs a command."""
+    """The result of one measurement. CPU times are in microseconds per command."""
 
     per_s: float
     p50_ms: float
     p99_ms: float
     client_us: float
     leader_us: float | None
-    """None: not told apart from the other servers."""
+    """CPU time of the leader, or None if it was not measured separately."""
     client_by_leader: float | None
     servers_us: float
 
 
 Costs = dict[tuple[str, str], list[Cost]]
-"""By client and load."""
+"""Measurements by client name and workload label."""
 
 
 def row(client: str, load: str, costs: Sequence[Cost]) -> tuple[str, ...]:
-    """Medians and their spread."""
+    """Format a table row with the median and spread of each metric."""
     columns = ([value for value in column if value is not None] for column in zip(*costs, strict=True))
     return client, load, *(str(figure(values)) if values else "–" for values in columns)
 
 
 def cpu_us(pid: int) -> float:
-    """CPU time of a process so far."""
+    """Return the cumulative CPU time of a process, in microseconds."""
     return sum(int(path.read_text().split()[0]) for path in Path(f"/proc/{pid}/task").glob("*/schedstat")) / 1e3
 
 
 def ours(place: Path, seconds: float, rounds: int) -> Costs:
-    """`bankclient --bench`, in turns with two clusters: one that is encrypted, and one that is not."""
+    """Run `bankclient --bench` alternately against a TLS cluster and a plaintext cluster."""
     systems = {"bankclient": OursEncrypted(3), "bankclient, clear text": Ours(3)}
     costs: Costs = {(name, shown): [] for shown, _, _ in OURS for name in systems}
     with ExitStack() as stack:
@@ -114,14 +113,14 @@ def _bench(system: Ours, transactions: int, words: Sequence[str]) -> Cost:
 
 
 Writer = Callable[[str, bytes, Callable[[BaseException | None], object]], object]
-"""Writes a value and calls back when that is done, with what went wrong."""
+"""An asynchronous write function. Its callback receives the exception, or None on success."""
 
 
 def other(
     system: WireSystem, name: str, connect: Callable[[str, int], tuple[Writer, Callable[[], object]]], place: Path,
     seconds: float, rounds: int,
 ) -> Costs:  # fmt: skip
-    """The same loop around another system's own library, which runs threads of its own."""
+    """Benchmark another system through its own thread-based client library."""
     costs: Costs = {(name, str(load)): [] for load in OTHERS}
     with running(system, place):
         for load in OTHERS * rounds:
@@ -148,9 +147,10 @@ def other(
 
 
 def write_for(write: Writer, outstanding: int, seconds: float) -> list[float]:
-    """Round-trip times, in seconds, of writes of which so many are always under way.
+    """Keep `outstanding` writes in flight for `seconds`, and return their round-trip times in seconds.
 
-    Raises ClusterError when one fails.
+    Raises:
+        ClusterError: A write failed.
     """
     rtts: list[float] = []
     failures: list[BaseException] = []
@@ -190,7 +190,7 @@ def _kazoo(host: str, port: int) -> tuple[Writer, Callable[[], object]]:
 
 def _etcd3(host: str, port: int) -> tuple[Writer, Callable[[], object]]:
     client = importlib.import_module("etcd3").client(host=host, port=port)
-    threads = ThreadPoolExecutor(32)  # its calls block
+    threads = ThreadPoolExecutor(32)  # The etcd3 API is blocking.
 
     def write(key: str, value: bytes, done: Callable[[BaseException | None], object]) -> None:
         threads.submit(client.put, key, value).add_done_callback(lambda result: done(result.exception()))
@@ -210,8 +210,9 @@ LIBRARIES: Final[list[tuple[str, type[WireSystem], Any]]] = [
 @directory_option
 @click.option("--markdown", "page", type=click.Path(path_type=Path), help="Also write the table to this file.")
 def main(seconds: float, rounds: int, directory: Path | None, page: Path | None) -> None:
-    """Measure the client programs that people use."""
-    os.environ.setdefault("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", "python")  # etcd3's messages are old
+    """Compare the performance of real client libraries."""
+    # etcd3 ships outdated generated protobuf code.
+    os.environ.setdefault("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", "python")
     console = Console()
     with scratch(directory) as place:
         costs = ours(place, seconds, rounds)

@@ -1,4 +1,4 @@
-"""Clusters that run while something is measured, and where they write."""
+"""Context managers for temporary benchmark clusters."""
 
 import tempfile
 from collections.abc import Iterator
@@ -15,14 +15,17 @@ from paxos_twisted_lab.local.cluster import LocalCluster
 
 @contextmanager
 def scratch(directory: Path | None = None) -> Iterator[Path]:
-    """A new folder in `directory`, or here. Not under /tmp: that may be memory, where a sync costs nothing."""
+    """Create a temporary directory under `directory`, or under the current directory.
+
+    The default avoids /tmp, which may be a tmpfs where fsync costs nothing.
+    """
     with tempfile.TemporaryDirectory(dir=directory or Path.cwd(), prefix=".bench-", ignore_cleanup_errors=True) as name:
         yield Path(name)
 
 
 @contextmanager
 def running(system: System, directory: Path | None) -> Iterator[Path]:
-    """Let a system serve, in a folder of its own."""
+    """Run `system` in a temporary directory, and yield that directory."""
     with scratch(directory) as folder:
         try:
             system.start(folder)
@@ -33,7 +36,7 @@ def running(system: System, directory: Path | None) -> Iterator[Path]:
 
 @contextmanager
 def serving(directory: Path | None, **about: Any) -> Iterator[LocalCluster]:
-    """The same for a cluster of ours, see `LocalCluster.create`."""
+    """Run a `LocalCluster` in a temporary directory. `options` are passed to `LocalCluster.create`."""
     with scratch(directory) as folder, LocalCluster.create(folder, **about) as cluster:
         cluster.start()
         cluster.wait_ready()
@@ -41,12 +44,12 @@ def serving(directory: Path | None, **about: Any) -> Iterator[LocalCluster]:
 
 
 def leader_at(cluster: LocalCluster) -> tuple[str, int]:
-    """Its address."""
+    """Return the host and port of the leader."""
     address = cluster.config.node(cluster.leader()).address
     return address.host, address.port
 
 
 def deposit(cluster: LocalCluster, connections: int, outstanding: int, seconds: float) -> Sample:
-    """Load the leader of a bank with single deposits, in clear text."""
+    """Send unbatched deposits to the leader of a plaintext bank cluster."""
     where, name = leader_at(cluster), cluster.config.shared.cluster
     return run_load(lambda: bank_session(where, 30.0, name, 0), connections, outstanding, seconds)

@@ -1,11 +1,10 @@
-"""`make bench`: our cluster beside etcd, ZooKeeper and PySyncObj on this machine, in one run.
+"""Comparison of Paxos-Twisted with etcd, ZooKeeper and PySyncObj on one host (`make bench`).
 
     python -m benchmarks compare [--quick] [--systems ours,etcd] [--markdown FILE] [--json FILE] [--plots DIRECTORY]
 
-Three nodes each, real processes, the same disk, default durability; the cheapest closed-loop client for each, all
-connections at the leader. The systems take turns (A B C A B C); while one runs, no other does. The tables show medians
-and, behind ±, half the distance between the lowest and the highest. A system that is not installed is skipped with a
-sentence. The whole is bounded: no turn is begun that would not end in time.
+Each system runs as three processes on the same disk, with its default durability. A minimal closed-loop client sends
+all requests to the leader. The systems run one at a time, interleaved (A B C A B C). Tables report the median ± half
+the range. Systems that are not installed are skipped, and no run starts if it is expected to exceed the time limit.
 """
 
 import shlex
@@ -45,14 +44,14 @@ QUICK = Plan(
 DEFAULT_SYSTEMS = "ours,ours-kv,ours-old,etcd,zookeeper,pysyncobj,pysyncobj-memory"
 
 DESCRIPTORS = 4096
-"""A thousand connections, and some."""
+"""File descriptor limit: enough for 1,000 connections, with headroom."""
 
 
 def chosen(names: str, nodes: int = 3) -> tuple[list[System], list[str]]:
-    """The systems that can run here, and a sentence for each that cannot.
+    """Return the available systems among the comma-separated `names`, and a note for each unavailable one.
 
     Raises:
-        click.BadParameter: there is no system of that name.
+        click.BadParameter: A name is unknown.
     """
     systems, notes = [], []
     for name in names.split(","):
@@ -67,7 +66,7 @@ def chosen(names: str, nodes: int = 3) -> tuple[list[System], list[str]]:
 
 
 def compare(systems: list[System], plan: Plan, place: Path, results: Results, console: Console) -> None:
-    """Let the systems take turns until the plan is done or the time is up."""
+    """Run the systems in rotation until the plan is complete or the time limit is reached."""
     began, longest = time.monotonic(), 0.0
     with console.status("") as status:
         for turn in range(plan.rounds * len(systems)):
@@ -107,7 +106,7 @@ def main(
     data: Path | None,
     plots: Path | None,
 ) -> None:
-    """Compare our cluster with others on this machine."""
+    """Compare Paxos-Twisted with other systems on this host."""
     plan = QUICK if quick else FULL
     plan = plan._replace(
         seconds=seconds or plan.seconds, rounds=rounds or plan.rounds, limit_s=limit * 60 if limit else plan.limit_s

@@ -1,15 +1,14 @@
-"""`make engines`: Multi-Paxos and EPaxos side by side, at conflicts of many kinds and over wide-area delays.
+"""Comparison of Multi-Paxos and EPaxos under conflicts and wide-area latency (`make bench-engines`).
 
     python -m benchmarks engines [--quick] [--only conflicts|wide] [--markdown FILE]
 
-*Conflicts*: the same writes on both engines, of which 0 to 100 % go to one key that all clients share; three and five
-nodes, EPaxos with and without thrifty sending. The variants take turns.
+*Conflicts*: both engines receive the same writes, 0% to 100% of which go to one shared key. The benchmark covers three
+and five nodes, and EPaxos with and without thrifty mode. The variants are interleaved.
 
-*Wide*: five nodes at the five sites of the EPaxos paper. The nodes' own message-fault layer delays every message
-between two of them by half the sites' round trip. Each site's clients are at the site. One write at a time, on keys of
-their own: what is measured is the latency of a commit. A Multi-Paxos client at another site than the leader's also
-needs the way to the leader and back; clients are not delayed here, so that round trip is added to what is measured at
-the leader.
+*Wide*: five nodes emulate the five sites of the EPaxos paper. The message fault injector delays each peer message by
+half the round-trip time between the sites. A client at each site sends one non-conflicting write at a time, which
+measures commit latency. Client traffic is not delayed, so for Multi-Paxos the round trip from the site to the leader is
+added to the latency measured at the leader.
 """
 
 import json
@@ -32,10 +31,10 @@ from paxos_twisted.consensus.epaxos.quorums import fast_quorum, slow_quorum, thr
 from paxos_twisted_lab.local.cluster import LocalCluster
 
 RATES: Final = (0, 2, 10, 50, 100)
-"""Percentages of operations on the shared key. The EPaxos paper shows 0, 2 and 100."""
+"""Percentages of operations that use the shared key. The EPaxos paper reports 0, 2 and 100."""
 
 SITES: Final = ("CA", "VA", "EU", "OR", "JP")
-"""California, Virginia, Ireland, Oregon, Japan: the sites of the EPaxos paper, in the order of our nodes."""
+"""The sites of the EPaxos paper, in node order: California, Virginia, Ireland, Oregon and Japan."""
 
 ROUND_TRIPS_MS: Final = {
     ("CA", "VA"): 72, ("CA", "EU"): 150, ("CA", "OR"): 22, ("CA", "JP"): 112,
@@ -43,7 +42,7 @@ ROUND_TRIPS_MS: Final = {
     ("EU", "OR"): 144, ("EU", "JP"): 220,
     ("OR", "JP"): 120,
 }  # fmt: skip
-"""Round trips between these regions of a public cloud, rounded to even numbers: half of each is a delay."""
+"""Round-trip times between public cloud regions, rounded to even numbers so that one-way delays are integers."""
 
 WIDE_CONFIG: Final = """\
 detector:
@@ -53,13 +52,13 @@ timeouts:
   phase1: 2s
   phase2: 2s
 """
-"""Waits for messages that take a quarter of a second."""
+"""Timeouts suited to round trips of up to 250 ms."""
 
 WIDE_EPAXOS: Final = "epaxos:\n  answer: 2s\n  recover: 5s\n  thrifty: {thrifty}\n"
 
 
 class Variant(NamedTuple):
-    """One of the things that are compared."""
+    """An engine configuration under test."""
 
     engine: str
     thrifty: bool = True
@@ -71,7 +70,7 @@ class Variant(NamedTuple):
 
     @property
     def config(self) -> str:
-        """Further lines of the configuration."""
+        """Extra YAML for the cluster configuration."""
         return "" if self.engine == "multipaxos" else f"epaxos:\n  thrifty: {str(self.thrifty).lower()}\n"
 
 
@@ -79,26 +78,26 @@ VARIANTS: Final = (Variant("multipaxos"), Variant("epaxos"), Variant("epaxos", t
 
 
 class Run(NamedTuple):
-    """What one bench found."""
+    """The result of one benchmark run."""
 
     throughput: float
     p50_ms: float
     p99_ms: float
     slow_percent: float
-    """Instances that needed the second round trip; 0 for Multi-Paxos."""
+    """Percentage of instances that took the slow path. Always 0 for Multi-Paxos."""
     messages: float
-    """Between nodes, for each command."""
+    """Number of peer messages per command."""
 
 
 def round_trip_ms(one: str, other: str) -> int:
-    """Between two sites; 0 inside one."""
+    """Return the round-trip time between two sites, or 0 within a site."""
     if one == other:
         return 0
     return ROUND_TRIPS_MS[(one, other) if (one, other) in ROUND_TRIPS_MS else (other, one)]
 
 
 def expected_ms(site: int, variant: Variant, leader: int) -> float:
-    """What theory says a commit at `site` takes: the round trip to its quorum, and to the leader where there is one."""
+    """Return the theoretical commit latency at `site`: one round trip to a quorum, plus one to the leader if any."""
     trips = [round_trip_ms(SITES[site], other) for other in SITES]
     if variant.engine == "multipaxos":
         quorum = sorted(round_trip_ms(SITES[leader], other) for other in SITES)[slow_quorum(len(SITES)) - 1]
@@ -109,10 +108,10 @@ def expected_ms(site: int, variant: Variant, leader: int) -> float:
 
 
 def bench(cluster: LocalCluster, *options: str) -> dict[str, Any]:
-    """Run `kvclient --bench` and return what it says as JSON.
+    """Run `kvclient --bench` and return its JSON report.
 
     Raises:
-        click.ClickException: it failed.
+        click.ClickException: The client exited with an error.
     """
     program = str(Path(sys.executable).with_name("kvclient"))
     command = [program, "--config", str(cluster.config_path), "--bench", "--no-progress", "--output", "json", *options]
@@ -126,7 +125,7 @@ def bench(cluster: LocalCluster, *options: str) -> dict[str, Any]:
 
 
 def counters(cluster: LocalCluster, pattern: str) -> float:
-    """The sum of all samples whose name and labels match, over all nodes."""
+    """Sum the metric samples whose name and labels match `pattern`, across all nodes."""
     lines = "\n".join(cluster.apis[node].metrics() for node in cluster.members)
     return sum(float(value) for value in re.findall(rf"^{pattern} (\S+)$", lines, re.MULTILINE))
 
@@ -137,7 +136,7 @@ FAST: Final = r'paxos_epaxos_commits_total\{[^}]*path="fast"[^}]*\}'
 
 
 def measure_conflicts(cluster: LocalCluster, rate: int, requests: int) -> Run:
-    """One bench of writes, `rate` % of them on the shared key."""
+    """Run a write benchmark in which `rate` percent of the writes use the shared key."""
     before = [counters(cluster, pattern) for pattern in (PEER_MESSAGES, SLOW, FAST)]
     found = bench(
         cluster, "-n", str(requests), "--clients", "16", "--outstanding", "4", "--target", "round-robin",
@@ -156,21 +155,21 @@ def measure_conflicts(cluster: LocalCluster, rate: int, requests: int) -> Run:
 
 
 def conflicts(directory: Path, nodes: int, rounds: int, requests: int) -> dict[tuple[Variant, int], list[Run]]:
-    """All variants at all rates, in turns, each round on fresh clusters."""
+    """Measure every variant at every conflict rate, using new clusters in each round."""
     found: dict[tuple[Variant, int], list[Run]] = {}
     for _ in range(rounds):
         for variant in VARIANTS:
             with serving(
                 directory, nodes=nodes, engine=variant.engine, application="kv", more=variant.config
             ) as cluster:
-                measure_conflicts(cluster, 10, max(requests // 4, 10))  # warm
+                measure_conflicts(cluster, 10, max(requests // 4, 10))  # Warm up.
                 for rate in RATES:
                     found.setdefault((variant, rate), []).append(measure_conflicts(cluster, rate, requests))
     return found
 
 
 def conflicts_sheet(found: dict[tuple[Variant, int], list[Run]], nodes: int) -> Sheet:
-    """One row for each rate and variant."""
+    """Build a table with one row per conflict rate and variant."""
     rows = []
     for rate in RATES:
         for variant in VARIANTS:
@@ -188,7 +187,7 @@ def conflicts_sheet(found: dict[tuple[Variant, int], list[Run]], nodes: int) -> 
 
 
 def delay_rules() -> list[str]:
-    """Half a round trip in each direction, as rules of the message-fault layer."""
+    """Return fault rules that delay each link by half its round-trip time."""
     return [
         f"{one + 1}->{other + 1} delay={round_trip_ms(SITES[one], SITES[other]) // 2}ms"
         for one in range(len(SITES))
@@ -198,7 +197,7 @@ def delay_rules() -> list[str]:
 
 
 def wide(directory: Path, variant: Variant, rounds: int, requests: int) -> tuple[int, list[Figure]]:
-    """The latency of a commit at each site. Returns the leader's number (0 without one) and a figure for each site."""
+    """Return the leader's site index (0 for EPaxos) and the measured commit latency at each site."""
     more = WIDE_CONFIG
     if variant.engine != "multipaxos":
         more = more.replace("timeouts:\n  phase1: 2s\n  phase2: 2s\n", "")
@@ -224,7 +223,7 @@ def wide(directory: Path, variant: Variant, rounds: int, requests: int) -> tuple
 
 
 def wide_sheet(found: dict[Variant, tuple[int, list[Figure]]]) -> Sheet:
-    """One row for each site: measured and expected."""
+    """Build a table of the measured and theoretical latency at each site."""
     rows = []
     for number, site in enumerate(SITES):
         cells = [f"{site} (node {number + 1})"]
@@ -239,7 +238,7 @@ def wide_sheet(found: dict[Variant, tuple[int, list[Figure]]]) -> Sheet:
 
 
 def markdown_of(sheets: Sequence[Sheet]) -> Iterator[str]:
-    """The tables as Markdown."""
+    """Yield the tables as lines of Markdown."""
     for sheet in sheets:
         yield f"### {sheet.title}\n"
         yield from table_lines(sheet)
@@ -251,7 +250,7 @@ def markdown_of(sheets: Sequence[Sheet]) -> Iterator[str]:
 @click.option("--only", type=click.Choice(["conflicts", "wide"]), help="One of the two parts.")
 @click.option("--markdown", type=click.Path(dir_okay=False, path_type=Path), help="Write the tables into this file.")
 def main(quick: bool, only: str | None, markdown: Path | None) -> None:
-    """Compare the engines: conflicts, thrifty sending, and five sites on three continents."""
+    """Compare Multi-Paxos and EPaxos under conflicts and wide-area latency."""
     rounds, requests, wide_requests = (1, 60, 5) if quick else (3, 500, 15)
     console = Console()
     sheets: list[Sheet] = []

@@ -1,10 +1,10 @@
-"""How long does a modest client wait while a greedy one asks for all that it can get?
+"""Fairness benchmark: the latency of a light client while a heavy client saturates the node.
 
     python -m benchmarks fairness [--engine multipaxos] [--turns 5] [--only lists]
 
-The greedy client is another user. It has a process of its own, many connections, and always more requests open than the
-node answers. All connections are encrypted, as they are by default. The modest client asks for small things without a
-pause, one at a time or 32, in turns alone and beside the greedy one. The table shows how many times slower it is then.
+The heavy client runs as a different user in a separate process, with many connections and more requests in flight than
+the node can serve. All connections use TLS. The light client continuously sends cheap requests, 1 or 32 at a time,
+alternately with and without the heavy load. The table reports its slowdown factor.
 """
 
 import multiprocessing
@@ -51,13 +51,13 @@ PATIENCE_S = 30.0
 
 
 class Greed(NamedTuple):
-    """What the greedy clients do."""
+    """A workload for the heavy client."""
 
     application: str
     connections: int
     outstanding: int
     op: Any
-    """None: they connect, and leave again."""
+    """The operation to send, or None to connect and disconnect repeatedly."""
 
 
 BOOK = [Post("room", bytes([n]) * 16, "ann", "x" * 2000) for n in range(60)]
@@ -85,7 +85,7 @@ _identity = cache(my_identity)
 
 
 class Client:
-    """A connection of a user, and its session."""
+    """A blocking client with one authenticated connection and one session."""
 
     def __init__(self, folder: Path, address: tuple[str, int], application: str, user: str) -> None:
         tls = _identity(folder, str(folder / f"{user}.crt")).papers.dials
@@ -99,13 +99,13 @@ class Client:
         self.application = APPLICATIONS[application].state_machine()
 
     def ask_for_all(self, ops: Sequence[Any]) -> None:
-        """Ask, and wait for all answers."""
+        """Send the operations and wait for all replies."""
         self.ask(ops)
         for _ in ops:
             self.hear()
 
     def ask(self, ops: Sequence[Any]) -> None:
-        """Send these requests at once, each in a frame of its own."""
+        """Send the operations in one write, with one frame per request."""
         oldest, frames = self.seq + 1, []
         for op in ops:
             self.seq += 1
@@ -118,24 +118,25 @@ class Client:
         self.socket.sendall(b"".join(frames))
 
     def hear(self) -> bytes:
-        """The next frame that is an answer."""
+        """Return the payload of the next frame, skipping keepalives."""
         while True:
             head = self.stream.read(4)
             if len(head) < 4:
                 raise ConnectionError("the node has closed the connection")
             data = self.stream.read(struct.unpack(">I", head)[0])
-            if data[:3] != b"\x92\x0e\x90":  # "be patient"
+            if data[:3] != b"\x92\x0e\x90":  # An empty reply batch is a busy keepalive.
                 return data
 
 
 def take_all(connect: Callable[[], Client], greed: Greed, is_on: Event, answers: Any) -> None:
-    """Be greedy while `is_on` is set, until the process is killed. Counts in `answers.value`."""
-    os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))  # as if it had a machine of its own
+    """Generate heavy load whenever `enabled` is set, counting replies in `reply_count`. Never returns."""
+    # Yield the CPU, to approximate a client on a separate host.
+    os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
 
     def go(client: Client) -> None:
         while is_on.wait():
             if greed.op is None:
-                with suppress(OSError):  # Refused by the rate limit.
+                with suppress(OSError):  # Rejected by the handshake rate limit.
                     connect().socket.close()
                     answers.value += 1
             else:
@@ -150,7 +151,7 @@ def take_all(connect: Callable[[], Client], greed: Greed, is_on: Event, answers:
 
 
 def round_trips(client: Client, ops: Sequence[Any], count: int, seconds: float) -> list[float]:
-    """Of a client that asks for `count` of each operation in turn, in milliseconds."""
+    """Send bursts of `count` requests, cycling through `ops`, and return each burst's latency in milliseconds."""
     times: list[float] = []
     end = time.monotonic() + seconds
     while (begun := time.monotonic()) < end:
@@ -160,7 +161,7 @@ def round_trips(client: Client, ops: Sequence[Any], count: int, seconds: float) 
 
 
 def beside(connect: Callable[[str], Client], greed: Greed, turns: int) -> list[str]:
-    """The figures of one row of the table."""
+    """Measure the light client with and without the heavy workload, and return the cells of a table row."""
     fork = multiprocessing.get_context("fork")
     is_on, answers = fork.Event(), fork.RawValue("q")
     process = fork.Process(target=take_all, args=(partial(connect, "greedy"), greed, is_on, answers), daemon=True)
@@ -196,7 +197,7 @@ def beside(connect: Callable[[str], Client], greed: Greed, turns: int) -> list[s
 @click.option("--turns", default=5, show_default=True, type=COUNT, help="Measurements of each kind.")
 @click.option("--only", type=click.Choice(list(GREED)), multiple=True, help="Only this kind of greed.")
 def main(engine: str, turns: int, only: tuple[str, ...]) -> None:
-    """Measure how long a modest client waits beside a greedy one."""
+    """Measure how much a heavy client slows down a light client."""
     table = Table(
         "beside",
         "slower, 1 open",

@@ -1,13 +1,14 @@
-"""A million accounts: does a snapshot disturb, does a node that was away come back, how long do a restart, a backup and
-a restore take?
+"""Benchmark of snapshots, catch-up, restart, backup and restore with a million accounts.
 
     python -m benchmarks large-state [--accounts 1000000] [--away 1000000] [--seconds 10] [--connections 64]
 
-1. The accounts are made with batches. 2. p99 under load, without a snapshot and while every node takes one. 3. A
-follower is killed, the others apply many commands; it comes back under load: how long until it has caught up, and what
-p99 does meanwhile. 4. All nodes are stopped and started: how long until all are ready. 5. A backup under load: how long
-it takes, and how long a client waits. 6. A new cluster is made of it: how long until that is ready. Each is compared
-with what we want.
+After creating the accounts, the benchmark measures the following and compares each result with a target:
+
+1. The p99 latency under load while every node takes a snapshot, relative to the baseline.
+2. The time for a follower that missed many commands to catch up under load.
+3. The time to restart one node, and all nodes.
+4. The duration of a backup under load, and the maximum client latency during it.
+5. The time to restore the backup into a new cluster.
 """
 
 import compileall
@@ -41,22 +42,22 @@ RESTART_S_MAX = 3.0
 BACKUP_S_MAX = 10.0
 RESTORE_S_MAX = 20.0
 PAUSE_MS_MAX = 100.0
-"""What a person takes for at once."""
+"""Target for the maximum latency during a backup. Users perceive shorter delays as instantaneous."""
 POLL_S = 0.05
 
 
 FIRST_ACCOUNT = 2**16
-"""The numbers from here on have one length."""
+"""The first account number. It is chosen so that all account numbers have the same encoded length."""
 
 
 def filling(accounts: int) -> Bytes:
-    """Batches that deposit into every account once."""
+    """Build batches that make one deposit into each account."""
     end = FIRST_ACCOUNT + accounts
     return ragged([series(range(first, first + BATCH)) for first in range(FIRST_ACCOUNT, end, BATCH)])
 
 
 class Stage:
-    """A cluster and its load."""
+    """A cluster under test and its load generator."""
 
     def __init__(self, cluster: LocalCluster, connections: int) -> None:
         self.cluster = cluster
@@ -64,21 +65,24 @@ class Stage:
         self.name = cluster.config.shared.cluster
 
     def status(self, node: NodeId) -> NodeStatus | None:
-        """What a node says of itself, if it does."""
+        """Return the node's status, or None if the node is unreachable."""
         status = self.cluster.statuses()[node]
         return status if isinstance(status, NodeStatus) else None
 
     def load(self, seconds: float) -> Sample:
-        """Single deposits, one at a time on each connection."""
+        """Send unbatched deposits, with one in flight per connection."""
         return deposit(self.cluster, self.connections, 1, seconds)
 
     def load_while(self, work: Callable[[], object], seconds_min: float) -> tuple[Sample, float]:
-        """Load until `work` has ended, and at least for so long. Returns all samples as one, and how long it took.
+        """Apply load while `work` runs, and for at least `seconds_min`.
 
-        Another thread loads, not works: the kernel ends a node of ours together with the thread that started it.
+        `work` runs in the calling thread, because the kernel kills a node when the thread that started it exits.
+
+        Returns:
+            The combined sample, and the duration of `work` in seconds.
 
         Raises:
-            ClickException: the load was broken off, so `work` disturbs more than it may.
+            click.ClickException: The load failed while `work` was running.
         """
         has_ended = threading.Event()
         samples: list[Sample] = []
@@ -103,7 +107,7 @@ class Stage:
         return Sample(len(rtts), sum(sample.seconds for sample in samples), rtts), took
 
     def fill(self, accounts: int) -> None:
-        """Make accounts, or at least apply so many transactions."""
+        """Deposit into at least `accounts` accounts, creating those that do not exist."""
         batches = filling(accounts)
 
         def some(first: int) -> int:
@@ -116,7 +120,7 @@ class Stage:
             done += once_more_if_broken_off(partial(some, done))
 
     def snapshot(self) -> None:
-        """Let every node take a snapshot, and wait until all are durable."""
+        """Trigger a snapshot on every node, and wait until all snapshots are durable."""
         slots = {node: self.cluster.apis[node].order("snapshot", {})["slot"] for node in self.cluster.members}
         waiting = dict(slots)
         while waiting:
@@ -127,7 +131,7 @@ class Stage:
                     del waiting[node]
 
     def catch_up(self, node: NodeId) -> None:
-        """Start a node and wait until it has applied what the leader had applied when it was asked last."""
+        """Start a node, and wait until it is ready and within 1,000 slots of the leader."""
         self.cluster.start(node)
         while True:
             leader = self.status(self.cluster.leader())
@@ -153,9 +157,9 @@ def _say(console: Console, what: str, found: str, target: str, is_met: bool) -> 
 @click.option("--connections", default=64, show_default=True, type=COUNT)
 @directory_option
 def main(accounts: int, away: int, seconds: float, connections: int, directory: Path | None) -> None:
-    """Measure a cluster with a large state."""
+    """Benchmark maintenance operations on a cluster with a large state."""
     console = Console()
-    # An installed program starts from bytecode; sources that were changed here would be compiled by each node.
+    # Precompile, as installation does, so that restart times do not include compilation.
     compileall.compile_dir(Path(paxos_twisted.__file__).parent, quiet=1)
     with scratch(directory) as place, serving(place, more="security: clear") as cluster:
         stage = Stage(cluster, connections)

@@ -1,8 +1,8 @@
-"""A closed-loop load generator that costs as little as possible: one process, epoll, the inner loop compiled.
+"""A low-overhead, closed-loop load generator: one process, epoll and a compiled inner loop.
 
-Each connection keeps a fixed number of requests outstanding; each answer releases the next request. Answers are counted
-and timed; of what they say only that it is no refusal is looked at. The loop is the same for every system that is
-measured (`benchmarks.load_loop`); what differs is the `Session`, which knows the bytes.
+Each connection keeps a fixed number of requests in flight, and each reply triggers the next request. Replies are
+counted and timed, but decoded only far enough to detect errors. All systems share the loop in `benchmarks.load_loop`; a
+`Session` subclass supplies the wire protocol.
 """
 
 import contextlib
@@ -22,31 +22,31 @@ from benchmarks.tls import EncryptedSocket
 
 REQUEST_TIMEOUT_S = 30.0
 CONNECT_AT_ONCE = 32
-"""Fewer than the shortest queue of connections not yet accepted (ZooKeeper's holds 50)."""
+"""Number of concurrent handshakes. It must stay below the smallest listen backlog (50, in ZooKeeper)."""
 
 FAREWELL_S = 1.0
 
 KEYS = 1001
-"""Accounts, or keys, over which the requests go round."""
+"""Number of accounts or keys that the requests cycle through."""
 
 BATCH = 8190
 """Number of transactions per request in batched workloads."""
 
 ANSWERS_PER_S_MAX = 1_000_000
-"""More than any system here gives. The memory for their times is not used before they come."""
+"""Upper bound on throughput, used to size the latency buffer. Untouched pages of the buffer use no memory."""
 
 
 class Load(NamedTuple):
-    """What the clients do."""
+    """The parameters of a workload."""
 
     connections: int
     outstanding: int
-    """Requests on each connection that are not answered yet."""
+    """Number of requests in flight per connection."""
     value_bytes: int = 16
     batch: int = 1
-    """Operations in each request; more than 1: the figures are those of operations, round trips those of requests."""
+    """Number of operations per request. Throughput counts operations, while latency is per request."""
     reads: int = 0
-    """Reads in ten requests: 0, 9 or 10."""
+    """Number of reads in every ten requests: 0, 9 or 10."""
 
     def __str__(self) -> str:
         words = {0: "", 9: " mixed", 10: " reads"}[self.reads]
@@ -54,7 +54,7 @@ class Load(NamedTuple):
         return f"{self.connections} × {self.outstanding}{batches}{words}"
 
     def mix(self, writes: Sequence[bytes], reads: Sequence[bytes]) -> Bytes:
-        """The requests that clients go round, of one write and one read of each key."""
+        """Build the request bodies, choosing the read or the write for each key according to the read ratio."""
         return ragged(
             [
                 read if place % 10 < self.reads else write
@@ -64,11 +64,11 @@ class Load(NamedTuple):
 
 
 class LoadError(Exception):
-    """The node did not answer, or answered something else than that it did what was asked."""
+    """A request failed or timed out."""
 
 
 class Moved(LoadError):
-    """The node names another one that can answer."""
+    """The node redirected the client to the leader."""
 
     def __init__(self, address: tuple[str, int]) -> None:
         super().__init__(f"the leader is at {address[0]}:{address[1]}")
@@ -76,25 +76,27 @@ class Moved(LoadError):
 
 
 class Session(ABC):
-    """One connection and its outstanding requests. Made: dialled and introduced; after `greet`: of use."""
+    """A client connection. Subclasses start the handshake on construction, and `finish_handshake` completes it."""
 
     wire: ClassVar[Wire]
-    """Writes its requests and finds the answers."""
+    """The functions that encode requests and parse replies."""
     answers_bytes_max: ClassVar[int] = 65536
-    """So much can arrive before an answer is complete, and more."""
+    """Size of the receive buffer, which must exceed the largest reply."""
 
     def __init__(
         self, address: tuple[str, int], timeout_s: float, bodies: Bytes, turn: int, certificate: Path | None = None
     ) -> None:
-        """Dial.
+        """Connect to a node.
 
         Args:
-            bodies: what requests end with, as `ragged` makes them; they go round.
-            turn: with which of them to begin.
-            certificate: to show; None: the connection is in clear text.
+            address: The node's host and port.
+            timeout_s: The socket timeout.
+            bodies: The request bodies to cycle through, packed by `pack_ragged`.
+            first_body: The index of the first body to send.
+            certificate: The client certificate, or None for a plaintext connection.
 
         Raises:
-            OSError: nobody is there.
+            OSError: The connection failed.
         """
         self.socket = socket.create_connection(address, timeout=timeout_s)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -103,49 +105,49 @@ class Session(ABC):
         self.bodies = bodies
         self.turn = turn
         self.head = b""
-        """What this session's requests begin with, once it is greeted. Always of one length."""
+        """Fixed-length request prefix, set during the handshake."""
         self.sent = 0
-        """Requests so far."""
+        """Number of requests sent."""
         self.rest = b""
-        """What has arrived and is not a complete message yet."""
+        """Received bytes that have not been parsed yet."""
         self.owed = b""
-        """What the protocol wants said besides requests."""
+        """Control frames, such as acknowledgments, to send with the next request."""
 
     @abstractmethod
     def greet(self) -> None:
-        """Wait until the node has taken the introduction.
+        """Block until the node has accepted the handshake.
 
         Raises:
-            LoadError: it has not.
-            OSError: the connection failed, or it took longer than the timeout.
+            LoadError: The node rejected the handshake.
+            OSError: The connection failed or timed out.
         """
 
     @abstractmethod
     def refusal(self, data: bytes) -> LoadError:
-        """What the message says at the beginning of `data`, which `take` found to refuse a request."""
+        """Convert the error message at the start of `data` to an exception."""
 
     def ask(self, patience_s: float) -> None:
-        """Send one request and wait for its answer.
+        """Send one request and wait for the reply.
 
         Raises:
-            LoadError: it was not done, or not in time.
+            LoadError: The request failed or timed out.
         """
         run([self], 1, 0.0, patience_s)
 
     def farewell(self) -> bytes:
-        """What is to be said before the connection is closed."""
+        """Return the message to send before disconnecting, or empty bytes if the protocol has none."""
         return b""
 
     def close(self) -> None:
-        """Close the connection without a word."""
+        """Close the socket without sending a close message."""
         self.socket.close()
 
     def receive(self) -> bytes:
-        """Some bytes, at least one. For handshakes.
+        """Block until at least one byte arrives, and return the data.
 
         Raises:
-            LoadError: the node has closed the connection.
-            OSError: the connection failed.
+            LoadError: The node closed the connection.
+            OSError: The connection failed.
         """
         data = self.socket.recv(65536)
         if not data:
@@ -157,10 +159,11 @@ Dial = Callable[[], Session]
 
 
 def connect(dial: Dial, count: int) -> list[Session]:
-    """Open connections, some at once so that handshakes which cost a decision do not take one after the other.
+    """Open `count` sessions, overlapping their handshakes because each may need a consensus round.
 
     Raises:
-        LoadError, OSError: one could not be opened.
+        LoadError: A handshake was rejected.
+        OSError: A connection failed.
     """
     sessions: list[Session] = []
     while len(sessions) < count:
@@ -172,11 +175,11 @@ def connect(dial: Dial, count: int) -> list[Session]:
 
 
 def disconnect(sessions: Sequence[Session]) -> None:
-    """Say farewell where the protocol has one, wait until it is heard, and close."""
+    """Close the sessions, gracefully if the protocol has a close message."""
     speaking = []
     for session in sessions:
         words = session.farewell()
-        # A node that does not hear us notices that we are gone.
+        # If this fails, the node still notices the closed connection.
         with contextlib.suppress(OSError):
             session.socket.settimeout(FAREWELL_S)
             session.socket.sendall(words)
@@ -198,16 +201,19 @@ def run_load(
     at_start: Callable[[], None] | None = None,
     at_end: Callable[[], None] | None = None,
 ) -> Sample:
-    """Load one node (the leader) for about `seconds`; returns when every request is answered.
+    """Apply load to one node, and wait for all replies.
 
     Args:
-        dial: opens a connection to it.
-        at_start: called when all connections stand, just before the first request.
-        at_end: called after the last answer, before the connections are closed.
+        dial: Opens a session to the node.
+        connections: The number of sessions.
+        outstanding: The number of requests in flight per session.
+        seconds: The time during which new requests are sent.
+        on_start: Called after all sessions are open, before the first request.
+        on_end: Called after the last reply, before the sessions are closed.
 
     Raises:
-        LoadError: a request was not answered in time, or not with success.
-        OSError: a connection failed.
+        LoadError: A request failed or timed out.
+        OSError: A connection failed.
     """
     sessions = connect(dial, connections)
     try:
@@ -222,10 +228,10 @@ def run_load(
 
 
 def run(sessions: Sequence[Session], outstanding: int, seconds: float, patience_s: float) -> Sample:
-    """Load sessions of one kind that have been greeted; returns when every request is answered.
+    """Run the closed loop on established sessions of one type, and wait for all replies.
 
     Raises:
-        LoadError: a request was not answered with success, or nothing came for `patience_s`.
+        LoadError: A request failed, or no reply arrived for `timeout_s`.
     """
     count, one = len(sessions), sessions[0]
     lines = Lines(

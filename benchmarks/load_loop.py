@@ -1,15 +1,16 @@
-"""The inner loop of the load generator: each answer releases the next request. The same for every system.
+"""The compiled inner loop of the load generator, shared by all systems.
 
-What differs between systems are two functions, a `Wire`:
+Each protocol supplies a `Codec` of two functions.
 
-`write(out, at, head, bodies, first, count, turn, outstanding)` writes `count` requests to `out` from position `at` on,
-and returns the position behind them. Requests are numbered from 0; `first` is the number of the first one here. A
-request is `head`, which is its connection's own, numbers, and one row of `bodies`: they go round, from row `turn` on.
+`write(out, offset, header, bodies, first, count, first_body, outstanding)` encodes `count` requests into `out` at
+`offset` and returns the end offset. Request IDs count from 0, and `first` is the first ID to encode. A request consists
+of the connection's `header`, sequence numbers and a row of `bodies`. Rows are used cyclically, starting at
+`first_body`.
 
-`take(data, end, numbers, owed, owing)` looks for answers in `data` before `end`. It writes the number of each answered
-request to `numbers`, and adds what the protocol wants said besides to `owed`, behind `owing` bytes. It returns how many
-answers there were, the position behind the last complete message, and the new `owing`. REFUSED instead of a count: at
-that position is a message that says no.
+`parse(data, end, request_ids, control, control_len)` parses the replies in `data[:end]`. It stores their request IDs in
+`request_ids` and appends any control frames that must be sent to `control`. It returns the number of replies, the
+offset after the last complete message, and the new `control_len`. A count of `ERROR_REPLY` means that the message at
+that offset is an error.
 """
 
 from collections.abc import Callable
@@ -39,7 +40,7 @@ Take = Callable[[Bytes, int, Numbers, Bytes, int], tuple[int, int, int]]
 
 
 class Wire(NamedTuple):
-    """How a system's requests and answers look."""
+    """The request encoder and reply parser of a protocol."""
 
     write: Write
     take: Take
@@ -48,33 +49,32 @@ class Wire(NamedTuple):
 REFUSED: Final = -1
 
 DONE, SILENT, CLOSED, NO, OVERTAKEN, STRAY = range(6)
-"""How an exchange ends: all is answered; nothing came in time; a connection was closed; a request was refused; one has
-no answer, and very many later ones have; an answer has no request."""
+"""Exit statuses of `run_closed_loop`."""
 
 SMALLEST_ANSWER: Final = 8
 OWED_MAX: Final = 1024
 LATENESS_MAX: Final = 64
-"""So many times the outstanding requests may be answered before one that was sent earlier."""
+"""Size of the ring buffer of send times, as a multiple of the requests in flight. This bounds reply reordering."""
 
 
 class Lines(NamedTuple):
-    """All connections; one row each."""
+    """Connection state as parallel arrays, with one row per connection."""
 
     sockets: npt.NDArray[np.int32]
     tls: Numbers
-    """See `EncryptedSocket.tls`; 0: clear text."""
+    """OpenSSL handles (see `EncryptedSocket.tls`), or 0 for plaintext connections."""
     heads: Bytes
     turns: Numbers
     sent: Numbers
-    """Requests so far."""
+    """Number of requests sent."""
     inboxes: Bytes
-    """What has arrived and is not a complete message yet …"""
+    """Buffers of received bytes that have not been parsed yet."""
     held: Numbers
-    """… and its length."""
+    """Number of valid bytes in each row of `inboxes`."""
     owed: Bytes
-    """What is to be sent besides requests, with the next one …"""
+    """Control frames to send with the next request."""
     owing: Numbers
-    """… and its length."""
+    """Number of valid bytes in each row of `control`."""
 
 
 @compiled
@@ -90,21 +90,28 @@ def exchange(
     patience_ms: int,
     rtts: npt.NDArray[np.float64],
 ) -> tuple[int, int, int, float]:
-    """Keep `outstanding` requests open on each connection for so long, then wait until all are answered.
+    """Keep a fixed number of requests in flight on each connection, then wait for the remaining replies.
 
     Args:
-        epoll: watches all sockets for input.
-        line_of: socket -> its row.
-        rtts: takes the round-trip times in seconds; no more requests are sent than it has room for.
+        write: The request encoder.
+        parse: The reply parser.
+        epoll: An epoll descriptor on which all sockets are registered for reading.
+        connections: The connection state, updated in place.
+        row_by_fd: The row in `connections` for each file descriptor.
+        bodies: The request bodies to cycle through.
+        outstanding: The number of requests in flight per connection.
+        seconds: The time during which new requests are sent.
+        timeout_ms: The maximum time to wait for a socket to become ready.
+        rtts: Output array for round-trip times in seconds. Its length limits the number of requests.
 
     Returns:
-        How it ended, on which line, the number of answers, and how long it took in seconds.
+        The exit status, the row of the failed connection, the number of replies, and the elapsed time in seconds.
     """
     count = len(lines.sockets)
     clock = np.zeros(2, np.int64)
     events = np.zeros(count * EVENT_WORDS, np.int32)
     numbers = np.zeros(lines.inboxes.shape[1] // SMALLEST_ANSWER, np.int64)
-    sent_at = np.zeros((count, LATENESS_MAX * outstanding))  # 0: no such request is open
+    sent_at = np.zeros((count, LATENESS_MAX * outstanding))  # 0 marks a free entry.
     out = np.zeros(OWED_MAX + outstanding * (lines.heads.shape[1] + bodies.shape[1] + 16) + 16, np.uint8)
     answered = asked = 0
     started = now(clock)
@@ -165,7 +172,7 @@ def ask(
     out: Bytes,
     patience_ms: int,
 ) -> bool:
-    """Send the next `count` requests of a connection; whether it took them in time."""
+    """Send the next `count` requests on a connection. Return False if the socket stays unwritable."""
     first = lines.sent[line]
     owing = put_bytes(out, 0, lines.owed[line, : lines.owing[line]])
     end = write(out, owing, lines.heads[line], bodies, first, count, lines.turns[line], outstanding)

@@ -1,4 +1,4 @@
-"""Measurements of one system, and the record of a whole comparison."""
+"""Measurement of a running system, and the data model for benchmark results."""
 
 import contextlib
 import gc
@@ -19,44 +19,44 @@ SYNC_PROBES = 50
 
 
 class Measurement(msgspec.Struct, frozen=True):
-    """One load on one system, once."""
+    """The result of one workload run against one system."""
 
     system: str
     load: Load
     throughput: float
-    """Commands a second."""
+    """Commands per second."""
     p50_ms: float
     p99_ms: float
     max_ms: float
     server_us: float
-    """CPU time of all nodes, microseconds a command."""
+    """CPU time of all nodes, in microseconds per command."""
     client_us: float
-    """The same of the load generator."""
+    """CPU time of the load generator, in microseconds per command."""
     rss_mb: float
-    """Resident memory of all nodes, at the end."""
+    """Total resident memory of all nodes at the end of the run."""
     written_bytes: float
-    """What all nodes sent to the disk, bytes a command."""
+    """Bytes written to disk by all nodes, per command."""
 
 
 class Outage(msgspec.Struct, frozen=True):
-    """One death of the leader."""
+    """The client-visible outage caused by killing the leader once."""
 
     system: str
     gap_ms: float
 
 
 class Turn(msgspec.Struct, frozen=True):
-    """One time that a system ran."""
+    """Startup time and disk usage for one run of a system."""
 
     system: str
     start_s: float
-    """Until it served."""
+    """Time from launch until the cluster was ready."""
     disk_mb: float
-    """On the disk after all loads, all nodes, blocks reserved in advance included."""
+    """Disk usage of all nodes after all workloads, including preallocated blocks."""
 
 
 class Subject(msgspec.Struct, frozen=True):
-    """What was measured."""
+    """The version and configuration of a system under test."""
 
     system: str
     title: str
@@ -66,23 +66,25 @@ class Subject(msgspec.Struct, frozen=True):
 
 
 class Results(msgspec.Struct):
-    """Everything, as it goes to a file and into tables and plots."""
+    """The serializable results of a comparison, from which tables and plots are generated."""
 
     setting: list[str]
-    """Machine, method, and the command line; one sentence each."""
+    """Lines that describe the command, host and method."""
     subjects: list[Subject] = []
     measurements: list[Measurement] = []
     outages: list[Outage] = []
     turns: list[Turn] = []
     notes: list[str] = []
-    """What was skipped or failed; one sentence each."""
+    """Messages about skipped or failed measurements."""
 
 
 def measure(system: System, load: Load, seconds: float) -> Measurement:
-    """Put one load on a system that runs.
+    """Run one workload against a running system.
 
     Raises:
-        LoadError, ClusterError, OSError: it did not work.
+        LoadError: A request failed or timed out.
+        ClusterError: The cluster has no leader, or a node exited.
+        OSError: A connection failed.
     """
     marks: list[tuple[Usage, float]] = []
 
@@ -110,7 +112,7 @@ def measure(system: System, load: Load, seconds: float) -> Measurement:
 
 @contextlib.contextmanager
 def _no_collection() -> Iterator[None]:
-    """A collection of our garbage would be seen as their latency; a closed loop makes no cycles."""
+    """Disable garbage collection, whose pauses would be measured as server latency."""
     gc.collect()
     gc.disable()
     try:
@@ -120,7 +122,7 @@ def _no_collection() -> Iterator[None]:
 
 
 def machine(directory: Path) -> str:
-    """A sentence about this machine, and what a sync of the disk below `directory` takes."""
+    """Describe this host, including the fsync latency of the disk that holds `directory`."""
     model = "processor not named"
     with contextlib.suppress(OSError):
         lines = Path("/proc/cpuinfo").read_text(encoding="utf-8").splitlines()
@@ -133,7 +135,7 @@ def machine(directory: Path) -> str:
 
 
 def sync_ms(directory: Path) -> float:
-    """The median time that appending 4 KiB to a file takes until they are on the disk."""
+    """Return the median time to append and fsync 4 KiB, in milliseconds."""
     took = []
     path = directory / "probe"
     with path.open("wb", buffering=0) as file:

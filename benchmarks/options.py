@@ -1,4 +1,4 @@
-"""What the benchmarks accept on their command lines: only what measures something."""
+"""Command-line options and parameter types shared by the benchmarks."""
 
 import math
 from pathlib import Path
@@ -8,7 +8,7 @@ import click
 
 
 class _Length(click.FloatRange):
-    """A finite number above 0. The range alone lets nan through, which no comparison excludes."""
+    """A `FloatRange` that also rejects infinity and NaN."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
         length = float(super().convert(value, param, ctx))
@@ -18,10 +18,10 @@ class _Length(click.FloatRange):
 
 
 LENGTH: Final = _Length(min=0, min_open=True)
-"""A length of time, in the unit that the option names."""
+"""A positive duration, in a unit that depends on the option."""
 
 COUNT: Final = click.IntRange(min=1)
-"""How many, at least one."""
+"""A positive integer."""
 
 directory_option: Final = click.option(
     "--directory",

@@ -1,8 +1,8 @@
-"""How long clients wait when the leader dies: the same clients for every system.
+"""Measurement of the outage after a leader crash, using the same client logic for every system.
 
-A few clients, one request at a time each, all connected to the leader. When a connection fails, or an answer takes
-longer than `PATIENCE_S`, or is a refusal, the client goes to the next node (or to the one that it is told of) after
-`PAUSE_S`. A client's gap is the longest time between two of its successful answers around the death.
+A few clients connect to the leader and send one request at a time. After a connection failure, timeout or error, a
+client waits for `RETRY_DELAY_S` and then tries the next node, or follows the redirect. A client's gap is the longest
+interval between two successful replies around the crash.
 """
 
 import contextlib
@@ -15,25 +15,25 @@ from benchmarks.load import LoadError, Moved, Session
 
 CLIENTS = 4
 PATIENCE_S = 0.3
-"""Short on purpose: etcd's followers lose what they forward to a dead leader, and its client waits for an answer."""
+"""Request timeout. It is short because etcd followers silently drop requests that they forward to a dead leader."""
 PAUSE_S = 0.01
 BEFORE_S = 0.3
-"""In full swing before the leader dies."""
+"""Time for the clients to reach a steady state before the leader is killed."""
 AFTER = 20
-"""Answers that each client must get before the death, and after it before it is over."""
+"""Number of replies that each client must receive both before and after the crash."""
 LIMIT_S = 30.0
 
 Address = tuple[str, int]
 
 
 class OutageError(Exception):
-    """Not every client came back in time. The text is a sentence."""
+    """A client was not served within the time limit."""
 
 
 def gap_s(answered_at: Sequence[float], died_at: float, ended_at: float) -> float:
-    """The longest time between two answers of one client that ended after `died_at`.
+    """Return the longest interval between consecutive replies that ends after `killed_at`.
 
-    A client that got no answer at all afterwards has waited until `ended_at`.
+    If no reply arrived after the crash, the interval extends to `ended_at`.
     """
     before = [moment for moment in answered_at if moment <= died_at]
     after = [moment for moment in answered_at if moment > died_at]
@@ -42,7 +42,7 @@ def gap_s(answered_at: Sequence[float], died_at: float, ended_at: float) -> floa
 
 
 class _Client(threading.Thread):
-    """One client. `answered_at` may be read while it runs."""
+    """A client thread. Other threads may read `reply_times` while it runs."""
 
     def __init__(self, dial: Callable[[Address, float], Session], addresses: Sequence[Address], first: Address) -> None:
         super().__init__(daemon=True)
@@ -78,15 +78,16 @@ def run_outage(
     leader: Address,
     kill: Callable[[], None],
 ) -> float:
-    """Kill the leader under load; return the longest gap of any client, in seconds.
+    """Kill the leader under load, and return the longest gap of any client in seconds.
 
     Args:
-        dial: opens a connection to an address with a timeout in seconds.
-        addresses: of all nodes.
-        kill: ends the leader's process at once.
+        dial: Opens a session, given an address and a timeout in seconds.
+        addresses: The addresses of all nodes.
+        leader: The address of the leader.
+        kill: Kills the leader's process.
 
     Raises:
-        OutageError: a client did not come back within `LIMIT_S`.
+        OutageError: A client was not served within `RECOVERY_TIMEOUT_S`.
     """
     began_at = time.perf_counter()
     clients = [_Client(dial, addresses, leader) for _ in range(CLIENTS)]
@@ -97,7 +98,7 @@ def run_outage(
             if time.perf_counter() > began_at + LIMIT_S:
                 raise OutageError(f"not every client was served within {LIMIT_S:g} s, before anything was killed")
             time.sleep(BEFORE_S)
-        # The gap counts from a client's last answer: what `kill` itself takes does not matter much.
+        # Gaps are measured from each client's last reply, so the duration of `kill` has little effect.
         died_at = time.perf_counter()
         kill()
         while not all(_is_back(client, died_at) for client in clients):

@@ -1,9 +1,10 @@
-"""One load, all systems running at once, in short turns: how our figures compare with those of the same moment.
+"""Paired comparison: all systems stay running and are measured in short, alternating rounds.
 
     python -m benchmarks paired [--systems ours,etcd,zookeeper] [--connections 1] [--reads 0] [--turns 40]
 
-`compare` gives each system the machine for itself. What the machine does meanwhile then decides a close race.
-Here it hits all alike, and the median of the ratios tells more. Whoever has no turn is idle.
+`compare` runs each system separately, so background noise on the host can decide a close result. Here the noise affects
+all systems about equally, which makes the median of the per-round ratios more reliable. Only one system is under load
+at a time.
 """
 
 import contextlib
@@ -29,7 +30,7 @@ COLUMNS: Final = ("system", "p50 ms", "server µs", "commands/s", "ours / theirs
 
 
 def rows_of(titles: list[str], turns: list[list[Measurement]]) -> list[tuple[str, ...]]:
-    """The table: medians of the turns, and for all but the first system the ratios with their quartiles."""
+    """Build one row per system, with its medians and the quartiles of the first system's ratio to it."""
     rows = []
     for which, title in enumerate(titles):
         own = [turn[which] for turn in turns]
@@ -55,7 +56,7 @@ def _ratio(ratios: list[float]) -> str:
 def main(
     systems: str, connections: int, outstanding: int, reads: int, turns: int, seconds: float, directory: Path | None
 ) -> None:
-    """Compare systems that run at the same time. The first one is "ours"."""
+    """Compare concurrently running systems with the first one in --systems."""
     console = Console()
     subjects, notes = chosen(systems)
     for note in notes:

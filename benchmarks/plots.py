@@ -22,7 +22,7 @@ COLOURS = {
     "pysyncobj": "#cc79a7",
     "pysyncobj-memory": "#e69f00",
 }
-"""Okabe and Ito's, which people who see colours differently can tell apart."""
+"""Colors from the Okabe-Ito colorblind-safe palette, with one addition."""
 
 Value = Callable[[Measurement], float]
 
@@ -35,14 +35,14 @@ CURVES: dict[str, tuple[str, Value]] = {
 
 
 def draw(results: Results, directory: Path) -> str:
-    """Write the plots as SVG files; return a sentence about it. Without matplotlib there are none."""
+    """Write the plots as SVG files if matplotlib is installed, and return a status message."""
     if importlib.util.find_spec("matplotlib") is None:
         return "No plots: matplotlib is not here; pip install matplotlib (or: pip install --group bench)"
-    import matplotlib as mpl  # noqa: PLC0415 - it is only needed, and may only be there, for this
+    import matplotlib as mpl  # noqa: PLC0415 - optional dependency
 
     mpl.use("svg")
-    mpl.rcParams["svg.hashsalt"] = "paxos-twisted"  # the same figures give the same file
-    import matplotlib.pyplot as plt  # noqa: PLC0415 - see above
+    mpl.rcParams["svg.hashsalt"] = "paxos-twisted"  # Make the output reproducible.
+    import matplotlib.pyplot as plt  # noqa: PLC0415 - optional dependency
 
     directory.mkdir(parents=True, exist_ok=True)
     names = []
@@ -63,18 +63,19 @@ def _save(plt: Any, path: Path, fill: Callable[[Any], None]) -> str:
 
 
 def curve(results: Results, system: str, value: Value) -> dict[int, Figure]:
-    """What a system did with one small request outstanding on each connection, by the number of connections."""
+    """Summarize a metric by connection count, for small writes with one request in flight per connection."""
     smallest = min(measurement.load.value_bytes for measurement in results.measurements)
     found: dict[int, list[float]] = {}
     for measurement in results.measurements:
         connections = measurement.load.connections
-        if measurement.system == system and measurement.load == Load(connections, 1, smallest):  # so no batches
+        # This excludes batches and reads.
+        if measurement.system == system and measurement.load == Load(connections, 1, smallest):
             found.setdefault(connections, []).append(value(measurement))
     return {connections: figure(values) for connections, values in sorted(found.items())}
 
 
 def _curves(axes: Any, results: Results, value: Value, label: str) -> None:
-    """A line for each system over the number of connections."""
+    """Plot a metric against the number of connections, with one line per system."""
     ticks: set[int] = set()
     for subject in results.subjects:
         figures = curve(results, subject.system, value)
@@ -100,7 +101,7 @@ def _curves(axes: Any, results: Results, value: Value, label: str) -> None:
 
 
 def _gaps(axes: Any, results: Results) -> None:
-    """Every death of a leader is a point."""
+    """Plot one point for each failover."""
     subjects = [subject for subject in results.subjects if any(o.system == subject.system for o in results.outages)]
     for row, subject in enumerate(subjects):
         gaps = [outage.gap_ms for outage in results.outages if outage.system == subject.system]
@@ -116,5 +117,5 @@ def _gaps(axes: Any, results: Results) -> None:
 @click.argument("data", type=click.Path(path_type=Path, exists=True))
 @click.argument("directory", type=click.Path(path_type=Path))
 def main(data: Path, directory: Path) -> None:
-    """Draw the plots of a comparison that was written with --json."""
+    """Plot the results saved by `compare --json`."""
     click.echo(draw(msgspec.json.decode(data.read_bytes(), type=Results), directory))

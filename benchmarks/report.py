@@ -1,4 +1,4 @@
-"""Results as tables: in the terminal and as Markdown."""
+"""Rendering of benchmark results as terminal and Markdown tables."""
 
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
@@ -15,7 +15,7 @@ OUR_SYSTEMS = (OURS, "ours-kv")
 
 
 class Sheet(NamedTuple):
-    """A table."""
+    """A titled table of formatted cells."""
 
     title: str
     columns: tuple[str, ...]
@@ -32,7 +32,7 @@ COLUMNS: dict[str, Callable[[Measurement], float]] = {
     "RSS MB": lambda m: m.rss_mb,
     "disk B": lambda m: m.written_bytes,
 }
-"""What is shown of a load, median ± half the range."""
+"""Metrics reported for each workload, by column heading."""
 
 VALUES: dict[str, Callable[[Measurement], float]] = {
     "throughput": lambda m: m.throughput,
@@ -47,7 +47,7 @@ CAPTION = "load: connections × outstanding; CPU µs and disk bytes: per command
 
 
 def sheets(results: Results) -> list[Sheet]:
-    """All tables, those without rows left out."""
+    """Build all non-empty tables."""
     found = [
         load_sheet(results),
         value_sheet(results),
@@ -58,9 +58,9 @@ def sheets(results: Results) -> list[Sheet]:
 
 
 def load_sheet(results: Results) -> Sheet:
-    """Every load with the smallest values, system by system."""
+    """Build the table of workloads that use the smallest value size."""
     smallest = _smallest(results)
-    names = len(results.subjects) > 1  # one system needs no column for its name
+    names = len(results.subjects) > 1
     rows = [
         (str(load), *([_title(results, system)] if names else []), *_figures(runs))
         for load, system, runs in _groups(results)
@@ -70,7 +70,7 @@ def load_sheet(results: Results) -> Sheet:
 
 
 def value_sheet(results: Results) -> Sheet:
-    """The loads that were run with several sizes of values."""
+    """Build the table of workloads that ran with several value sizes."""
     groups = _groups(results)
     sizes = {load[:2] for load, _, _ in groups if load.value_bytes != _smallest(results)}
     rows = [
@@ -88,7 +88,10 @@ def value_sheet(results: Results) -> Sheet:
 
 
 def ratio_sheet(results: Results) -> Sheet:
-    """Ours divided by each of the others, of the medians: more is better for throughput, less for the rest."""
+    """Build the table of Paxos-Twisted's medians divided by those of each other system.
+
+    Higher is better for throughput, and lower is better for the other metrics.
+    """
     smallest = _smallest(results)
     groups = {(load, system): runs for load, system, runs in _groups(results) if load.value_bytes == smallest}
     others = [subject for subject in results.subjects if subject.system not in OUR_SYSTEMS]
@@ -104,7 +107,7 @@ def ratio_sheet(results: Results) -> Sheet:
 
 
 def turn_sheet(results: Results) -> Sheet:
-    """What belongs to a system and not to a load."""
+    """Build the table of failover gaps, startup times and disk usage."""
     rows: list[tuple[str, ...]] = []
     for subject in results.subjects:
         turns = [turn for turn in results.turns if turn.system == subject.system]
@@ -132,7 +135,7 @@ def turn_sheet(results: Results) -> Sheet:
 
 
 def show(results: Results, console: Console) -> None:
-    """Print everything."""
+    """Print the environment description and all tables."""
     for line in _preface(results):
         console.print(line, markup=False, highlight=False, soft_wrap=True)
     for sheet in sheets(results):
@@ -148,7 +151,7 @@ def show_sheet(sheet: Sheet, console: Console) -> None:
 
 
 def markdown(results: Results) -> str:
-    """The same as a page."""
+    """Render the environment description and all tables as Markdown."""
     lines = [f"- {line}" for line in _preface(results)]
     for sheet in sheets(results):
         lines += ["", f"## {sheet.title}", "", *table_lines(sheet)]
@@ -156,13 +159,13 @@ def markdown(results: Results) -> str:
 
 
 def table_lines(sheet: Sheet) -> list[str]:
-    """One table as lines of Markdown, without its title."""
+    """Format a table as lines of Markdown, without its title."""
     rows = [sheet.columns, ("---",) * len(sheet.columns), *sheet.rows]
     return ["| " + " | ".join(row) + " |" for row in rows]
 
 
 def show_lines(sheet: Sheet, console: Console) -> None:
-    """Print them, to be copied."""
+    """Print a table as Markdown source."""
     console.print("\n".join(table_lines(sheet)), markup=False, highlight=False, soft_wrap=True)
 
 
@@ -179,7 +182,7 @@ def _smallest(results: Results) -> int:
 
 
 def _groups(results: Results) -> list[tuple[Load, str, list[Measurement]]]:
-    """Measurements of the same thing, in the order in which loads and systems came first."""
+    """Group measurements by workload and system, in order of first appearance."""
     loads = dict.fromkeys(measurement.load for measurement in results.measurements)
     systems = [subject.system for subject in results.subjects]
     groups: dict[tuple[Load, str], list[Measurement]] = {(load, system): [] for load in loads for system in systems}

@@ -1,4 +1,4 @@
-"""One turn of one system: start it, warm it up, measure everything, kill its leader, stop it."""
+"""One benchmark run of one system: start, warm-up, workloads, leader kills and shutdown."""
 
 import time
 from collections.abc import Callable, Sequence
@@ -20,29 +20,32 @@ TROUBLE = (LoadError, OutageError, ClusterError, OSError)
 
 
 class Plan(NamedTuple):
-    """What is measured in a turn, and how often."""
+    """The workloads, repetitions and time limits of a comparison."""
 
     loads: Sequence[Load]
     seconds: float
-    """Of each load."""
+    """Duration of each workload."""
     rounds: int
-    """Turns of each system, in turns: A B C A B C."""
+    """Number of runs per system. Runs are interleaved: A B C A B C."""
     kills: int
-    """Deaths of the leader in each turn."""
+    """Number of leader kills per run."""
     warm_up_s_max: float
     limit_s: float
-    """No turn is begun that would end, as far as can be told, after this time."""
+    """Overall time limit. A run does not start if it is expected to end after the limit."""
 
 
 def take_turn(
     system: System, plan: Plan, directory: Path, results: Results, say: Callable[[str], object], name: str
 ) -> None:
-    """Add what one turn finds to `results`; what fails becomes a note there. Leaves no process behind.
+    """Benchmark a system once, and stop all of its processes afterward.
 
     Args:
-        directory: empty, for the nodes.
-        say: told what is happening.
-        name: of the turn, for notes.
+        system: The system to start and measure.
+        plan: The workloads to run.
+        directory: An empty directory for node data.
+        results: Receives the measurements, and a note for each failure.
+        on_progress: Called with a status message before each step.
+        name: The name of the run, for use in messages.
     """
     try:
         say(f"{name}: start")
@@ -78,7 +81,7 @@ def _loads(system: System, plan: Plan, results: Results, say: Callable[[str], ob
         say(f"{name}: {load}, {load.value_bytes} B")
         try:
             results.measurements.append(measure(system, load, plan.seconds))
-        except LoadError as error:  # the system may well be able to bear the next one
+        except LoadError as error:  # The system may still handle the next workload.
             results.notes.append(f"{name}, {load} with {load.value_bytes} B: {error}")
 
 

@@ -1,9 +1,8 @@
-"""Make the pictures of the client programs: real programs in pseudo terminals, on a real cluster of this machine.
+"""Generate SVG screenshots of the client programs.
 
-`make pictures` draws all of them anew, `python docs/screenshots.py chat` some. Each scene starts a cluster in a
-temporary directory and lets people type. What a program writes goes through a terminal emulator (pyte); the characters
-and colours that stand on its screen at a chosen moment become an SVG file beside the page that shows it, in the colours
-of demo.svg. Needs the dependency groups dev and docs.
+Each scene starts a temporary cluster and drives real clients in pseudoterminals. Their output is rendered by the pyte
+terminal emulator. Run `make screenshots` for all scenes, or `python docs/screenshots.py chat` for one. Requires the dev
+and docs dependency groups.
 """
 
 import os
@@ -31,46 +30,46 @@ DOCS: Final = Path(__file__).parent
 COLUMNS: Final = 96
 ROWS: Final = 24
 BASE_PORT: Final = 7101
-"""The port of the documentation; when it is taken, the pictures show others."""
+"""The port used in the documentation. Other ports are chosen if it is in use."""
 
 PATIENCE_S: Final = 30.0
 QUIET_S: Final = 0.3
-"""A screen that has not changed for so long has been drawn to its end."""
+"""Time allowed for a program to finish redrawing."""
 
 COLOURS: Final = {"brown": "yellow", "brightbrown": "bright_yellow", "bfightmagenta": "bright_magenta"}
-"""Where pyte's names of colours are not those of rich."""
+"""Color names that differ between pyte and Rich."""
 
 
 class Screen(pyte.Screen):  # type: ignore[misc]
-    """A terminal that keeps dim letters, too: as blinking ones, which pyte remembers and no program of ours has."""
+    """A pyte screen that stores the unsupported dim attribute as blink, which the clients never use."""
 
     def __init__(self, reply: Callable[[str], object]) -> None:
         super().__init__(COLUMNS, ROWS)
         self._reply = reply
 
     def select_graphic_rendition(self, *attributes: int, private: bool = False) -> None:
-        """Colours and styles from here on."""
+        """Apply an SGR sequence, translating dim to blink."""
         if private:
-            return  # a question about the keyboard, not a colour
-        if attributes[:1] not in {(38,), (48,)}:  # there a 2 is a part of a colour
+            return  # A keyboard mode query, not a style.
+        if attributes[:1] not in {(38,), (48,)}:  # In an extended color sequence, 2 does not mean dim.
             attributes = tuple(5 if number == 2 else number for number in attributes)
             if 22 in attributes:
                 attributes += (25,)
         super().select_graphic_rendition(*attributes)
 
     def write_process_input(self, data: str) -> None:
-        """The program has asked the terminal something, e.g. where the cursor is."""
+        """Reply to a terminal query, such as a request for the cursor position."""
         self._reply(data)
 
 
 class Person:
-    """Somebody in front of a program."""
+    """A client program running in an emulated terminal."""
 
     def __init__(self, cluster: LocalCluster, program: str, *arguments: str) -> None:
-        """`arguments` are what the title of the picture shows, too."""
+        """Start `program`. Its command line becomes the screenshot title."""
         self.title = " ".join([program, *arguments])
         kept = {name: value for name, value in os.environ.items() if not name.startswith(("PAXOS_", "NO_COLOR"))}
-        home = tempfile.mkdtemp(dir=cluster.directory)  # nobody sees what others have typed
+        home = tempfile.mkdtemp(dir=cluster.directory)  # Give each session its own input history.
         ours = {"TERM": "xterm-256color", "XDG_STATE_HOME": home, "PAXOS_CONFIG": str(cluster.config_path)}
         self._child: Any = pexpect.spawn(
             sys.executable,
@@ -90,19 +89,19 @@ class Person:
         self._child.close(force=True)
 
     def type(self, text: str) -> None:
-        """Press keys."""
+        """Send keystrokes to the program."""
         self._child.send(text)
 
     def say(self, line: str, then: str) -> None:
-        """Type a line; wait for the pattern that answers it."""
+        """Enter a line and wait for the `expected` pattern."""
         self.type(f"{line}\r")
         self.sees(then)
 
     def sees(self, pattern: str) -> None:
-        """Wait until it stands somewhere on the screen, and the screen is quiet.
+        """Wait until `pattern` appears on the screen, then let the program finish drawing.
 
         Raises:
-            TimeoutError: it does not.
+            TimeoutError: The pattern did not appear.
         """
         deadline = time.monotonic() + PATIENCE_S
         while not re.search(pattern, "\n".join(self._screen.display)):
@@ -113,7 +112,7 @@ class Person:
         self.watches(QUIET_S)
 
     def watches(self, seconds: float) -> None:
-        """Look at the screen for a while."""
+        """Feed the program's output to the emulator for `seconds`."""
         deadline = time.monotonic() + seconds
         while (left := deadline - time.monotonic()) > 0:
             self._read(left)
@@ -127,7 +126,7 @@ class Person:
             time.sleep(seconds)
 
     def picture(self, name: str) -> None:
-        """Save what stands on the screen as docs/`name`.svg, without the empty lines at its end."""
+        """Save the screen as an SVG file, without trailing blank lines."""
         lines = [self._line(row) for row in range(ROWS)]
         while lines and not lines[-1].plain.strip():
             lines.pop()
@@ -168,7 +167,7 @@ def _style(cell: Any, *, is_cursor: bool) -> Style:
 
 @contextmanager
 def running(application: str) -> Iterator[LocalCluster]:
-    """Three nodes that are ready, gone at the end."""
+    """Yield a temporary three-node cluster that is ready to serve."""
     with tempfile.TemporaryDirectory(prefix="pictures-") as folder:
         cluster = LocalCluster.create(Path(folder) / "local", application=application, base_port=BASE_PORT)
         with cluster:
@@ -178,11 +177,11 @@ def running(application: str) -> Iterator[LocalCluster]:
             yield cluster
 
 
-# The scenes
+# Scenes
 
 
 def chat() -> None:
-    """Ann comes into a room where something has been said; a node dies; she is about to type."""
+    """Capture a chat conversation that continues across a failover."""
     with running("chat") as cluster, ExitStack() as people:
         bob = people.enter_context(Person(cluster, "chatclient", "--name", "bob"))
         bob.sees("nobody has said anything")
@@ -209,7 +208,7 @@ def chat() -> None:
 
 
 def auction() -> None:
-    """Ann and bob bid for a vase."""
+    """Capture an auction with two bidders."""
     with running("auction") as cluster, ExitStack() as people:
         bob = people.enter_context(Person(cluster, "auctionclient", "--id", "bob", "--auction", "vase"))
         ann = people.enter_context(Person(cluster, "auctionclient", "--id", "ann", "--auction", "vase"))
@@ -229,7 +228,7 @@ def auction() -> None:
 
 
 def bank() -> None:
-    """Transactions at the prompt of bankclient; a node dies between two of them."""
+    """Capture an interactive `bankclient` session with a failover between two transactions."""
     with running("bank") as cluster, Person(cluster, "bankclient") as ann:
         ann.sees("bank>")
         ann.say("deposit 17 100", "balance 100")
@@ -249,7 +248,7 @@ SCENES: Final[dict[str, Callable[[], None]]] = {"chat": chat, "auction": auction
 
 
 def main(names: Sequence[str]) -> None:
-    """Draw the pictures of these scenes; of all, when none is named."""
+    """Capture the named scenes, or all scenes if none is named."""
     for name in names or tuple(SCENES):
         if name not in SCENES:
             sys.exit(f"there is no scene {name!r}; there are {', '.join(SCENES)}")

@@ -1,4 +1,7 @@
-"""A client on plain sockets, see docs/wire.md. Beside `paxoscluster up`, type: python plain_sockets.py"""
+"""A minimal client that uses only the standard library. See docs/wire.md.
+
+Run `python plain_sockets.py` in the directory where you ran `paxoscluster up`.
+"""
 
 import json, random, socket, ssl, time
 from contextlib import suppress
@@ -9,7 +12,7 @@ client, births = random.getrandbits(53), []
 
 
 def ask(seq, operation):
-    """Ask one node after the other, until one answers. Its number lets a repeated request take effect once."""
+    """Try each node until one returns a result. The cluster uses `seq` to deduplicate retries."""
     for node in 100 * [("127.0.0.1", 7101), ("127.0.0.1", 7102), ("127.0.0.1", 7103)]:
         with suppress(OSError, ValueError), socket.create_connection(node, timeout=1) as plain:
             stream = tls.wrap_socket(plain, server_hostname=node[0]).makefile("rw")
@@ -18,11 +21,12 @@ def ask(seq, operation):
                 if message[0] == 101:  # ClientWelcome
                     births.append(message[4])
                     print(json.dumps([1, client, births[0], seq, seq, operation]), file=stream, flush=True)  # Command
-                elif message[0] == 2:  # Answer
+                elif message[0] == 2:  # OpReply
                     return message[3]
-                elif message[0] == 104 and message[1] != "full":  # Rejected, for good
+                elif message[0] == 104 and message[1] != "full":  # Permanent rejection
                     raise SystemExit(message[2])
-                elif message[0] not in (14, 16):  # AnswerBundle, Members: be patient. Others: it does not lead
+                # Skip keepalives and membership updates; otherwise try the next node.
+                elif message[0] not in (14, 16):
                     break
         time.sleep(0.01)
     raise TimeoutError("nobody answers")

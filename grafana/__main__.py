@@ -1,5 +1,7 @@
-"""`python -m grafana` writes grafana/dashboards/Paxos/*.json. `python -m grafana counter.py` prints the dashboard of
-your own application."""
+"""Regenerate grafana/dashboards/Paxos/*.json.
+
+With an argument, as in `python -m grafana counter.py`, print a custom application's dashboard instead.
+"""
 
 import sys
 from pathlib import Path
@@ -12,12 +14,12 @@ HERE = Path(__file__).parent
 
 
 def generated() -> dict[Path, str]:
-    """The generated files and what belongs in them."""
+    """Return the contents of each generated file by path."""
     return {HERE / "dashboards" / FOLDER / f"{page.name}.json": written(page) for page in PAGES}
 
 
 def main(place: str | None = None) -> None:
-    """Write all, or print that of the application at `place`."""
+    """Write all dashboards, or print the dashboard for `app_spec`."""
     if place is not None:
         app = find(place)
         assert app is not None, f"there is no application {place}"

@@ -1,4 +1,4 @@
-"""The dashboards: which panels tell their story, in which order. Widths are columns of the grid, heights its rows."""
+"""Dashboard definitions. Widths and heights are in Grafana grid units."""
 
 from typing import Final
 
@@ -8,7 +8,7 @@ from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.statemachine.application import Application
 
 SCRAPE_HEALTH: Final = section("Can these numbers be believed?", shelf(6, (12, p.SCRAPES), (12, p.SCRAPE_TIME)))
-"""The end of every page."""
+"""The last section of every dashboard."""
 
 OVERVIEW: Final = Page(
     uid="paxos-overview",
@@ -133,7 +133,7 @@ ENGINES: Final = Page(
 
 
 def of_application(application: Application) -> Page:
-    """What an application tells of its state, beside its requests."""
+    """Build a dashboard from an application's metrics and the standard request panels."""
     name = application.name
     told = [p.of_number(name, number) for number in application.numbers]
     shelves = [told[at : at + 3] for at in range(0, len(told), 3)]

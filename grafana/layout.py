@@ -1,7 +1,7 @@
-"""Where panels are, and what all dashboards have in common.
+"""Dashboard layout, and the variables and annotations shared by all dashboards.
 
-A page consists of sections, these of shelves, these of (width, panel). Shelves fill the page's 24 columns
-from left to right, so nothing can overlap, and the order in the source is the order on the page.
+A dashboard is a list of sections, each of which is a list of panel rows. Every row fills the 24-column grid from left
+to right, so panels never overlap and appear in source order.
 """
 
 import copy
@@ -21,61 +21,59 @@ TAG: Final = "paxos"
 
 
 class Shelf(NamedTuple):
-    """Panels of one height, side by side, each with its width."""
+    """A row of (width, panel) pairs with a common height."""
 
     height: int
     panels: tuple[tuple[int, Panel], ...]
 
 
 class Section(NamedTuple):
-    """A heading and what stands below it."""
+    """A titled, collapsible group of panel rows."""
 
     title: str
     shelves: tuple[Shelf, ...]
     is_open: bool = True
-    """Else only its heading is seen, until somebody clicks on it."""
 
 
 def shelf(height: int, *panels: tuple[int, Panel]) -> Shelf:
-    """Panels side by side: (width, panel) …"""
+    """Create a row from (width, panel) pairs."""
     return Shelf(height, panels)
 
 
 def section(title: str, *shelves: Shelf) -> Section:
-    """A heading, and shelves one below the other."""
+    """Create a section that is expanded by default."""
     return Section(title, shelves)
 
 
 def more(title: str, *shelves: Shelf) -> Section:
-    """The same, closed: what one looks at only when the open sections have told where to look."""
+    """Create a section that is collapsed by default."""
     return Section(title, shelves, is_open=False)
 
 
 class Page(msgspec.Struct, frozen=True, kw_only=True):
-    """One dashboard."""
+    """The definition of one dashboard."""
 
     uid: str
-    """Fixed for ever: links and bookmarks name it."""
+    """The Grafana UID. Never change it, because links and bookmarks depend on it."""
     title: str
     story: str
-    """What it tells, in one or two sentences."""
     sections: tuple[Section, ...]
     all_phases: bool = False
-    """Mark the beginning of each phase of a failover, not only that a node takes over."""
+    """Whether to annotate every failover phase, rather than only the start of phase 1."""
     client_phases: bool = False
-    """Mark the phases too that only clients see, if a bench shows them."""
+    """Whether to annotate the failover phases that benchmark clients report."""
 
     @property
     def name(self) -> str:
-        """Of its file."""
+        """The stem of the dashboard's file name."""
         return self.uid.removeprefix("paxos-")
 
 
 def dashboard(page: Page) -> model.Dashboard:
-    """The page as Grafana's model has it.
+    """Convert a definition to Grafana's dashboard model.
 
     Raises:
-        ValueError: a shelf is not exactly as wide as the page.
+        ValueError: A row is not exactly `COLUMNS` wide.
     """
     made = build.Dashboard(page.title).uid(page.uid).description(page.story).tags([TAG])
     made.readonly().tooltip(model.DashboardCursorSync.CROSSHAIR).timezone("browser")
@@ -95,14 +93,14 @@ def dashboard(page: Page) -> model.Dashboard:
         made.annotation(_client_annotation())
     result = made.build()
     for link in result.links or ():
-        # The SDK puts every link into a menu; these are the way on, and belong where they are seen.
+        # The SDK hides links in a menu by default. Keep the navigation links visible.
         link.placement = None  # type: ignore[assignment]
     result.panels = _placed(page)
     return result
 
 
 def written(page: Page) -> str:
-    """The JSON of the page, sorted, as it is committed. Each override is one line: there are hundreds."""
+    """Render a dashboard as JSON with sorted keys, collapsing each field override to one line."""
     text = json.dumps(dashboard(page), cls=JSONEncoder, sort_keys=True, indent=2, ensure_ascii=False) + "\n"
     return re.sub(r'(?ms)^( +)\{\n +"matcher".*?^\1\}', lambda found: re.sub(r"\n +", " ", found[0]), text)
 
@@ -124,7 +122,7 @@ def _placed(page: Page) -> list[Panel | model.RowPanel]:
             x = 0
             for width, panel in shelf.panels:
                 number += 1
-                here = copy.copy(panel)  # the same panel may stand on several pages
+                here = copy.copy(panel)  # A panel may appear on several dashboards.
                 here.id_val = number
                 here.grid_pos = model.GridPos(h=shelf.height, w=width, x=x, y=below)
                 (placed if section.is_open else heading.panels).append(here)
@@ -148,7 +146,7 @@ def _variables() -> list[build.QueryVariable]:
 
 
 def _annotation(all_phases: bool) -> build.AnnotationQuery:
-    """Marks at the exact times that nodes report, whenever they were scraped."""
+    """Build annotations at the timestamps that nodes report, independent of scrape times."""
     mark = build.AnnotationQuery().name("Failover phases" if all_phases else "Changes of leader")
     mark.datasource(DATA_SOURCE).enable(True).icon_color("#8f6fc266").use_value_for_time(True).step("1s")
     mark.expr(PHASE_STARTS if all_phases else TAKE_OVERS).tag_keys("phase")

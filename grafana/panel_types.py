@@ -1,4 +1,4 @@
-"""Kinds of panels. Each has a title, one sentence that says what it shows, a unit, and thresholds if any are known."""
+"""Builders for each Grafana visualization type, and the shared color scheme."""
 
 from collections.abc import Sequence
 from typing import Any, Final, Protocol, Self, TypeVar
@@ -23,15 +23,15 @@ from prometheus.recording import DEGRADED, DOWN, HEALTHY
 
 Panel = model.Panel
 Steps = Sequence[tuple[float | None, str]]
-"""Thresholds: from this value on (None: from the lowest) this colour."""
+"""Pairs of (lower bound, color). The base step has the bound None."""
 Names = dict[int, tuple[str, str]]
-"""Text and colour of a value."""
+"""The display text and color for each value."""
 
 DATA_SOURCE: Final = common.DataSourceRef(type_val="prometheus", uid="paxos-prometheus")
-"""The uid is fixed for ever: every panel names it."""
+"""The provisioned data source. Every panel refers to its UID, which must not change."""
 
 GOOD, WARN, BAD, PLAIN = "#009e73", "#e69f00", "#d55e00", "transparent"
-"""Okabe and Ito's, which people who see colours differently can tell apart."""
+"""Status colors from the colorblind-safe Okabe-Ito palette."""
 
 HEALTH_NAMES: Final[Names] = {DOWN: ("DOWN", BAD), DEGRADED: ("DEGRADED", WARN), HEALTHY: ("HEALTHY", GOOD)}
 UP_NAMES: Final[Names] = {0: ("down", BAD), 1: ("up", GOOD)}
@@ -39,7 +39,7 @@ ROLE_NAMES: Final[Names] = {0: ("", PLAIN), 1: ("leads", "#0072b2")}
 NODE_COLOURS: Final = (
     "#3b8fd4", "#cc79a7", "#d9c02b", "#7fc4ee", "#8f6fc2", "#9a8f5a", "#2f5f9e", "#8c4a6d", "#e3dc9a",
 )  # fmt: skip
-"""Of the nodes, on every page; none of them means good or bad. Larger ids are shown as numbers."""
+"""Colors for nodes 1 to 9, distinct from the status colors. Higher IDs have no fixed color."""
 LABEL_COLOURS: Final = {
     "node {{node}}": {f"node {node}\\b": colour for node, colour in enumerate(NODE_COLOURS, 1)},
     "{{outcome}}": {
@@ -61,7 +61,7 @@ LABEL_COLOURS: Final = {
     },
     "{{engine}}": {"multipaxos": "#3b8fd4", "epaxos": WARN, "primary-backup": "#8f6fc2"},
 }
-"""Lines that mean the same have one colour everywhere: how a legend begins -> how its lines' names begin -> colour."""
+"""Colors shared across dashboards, keyed by legend template prefix and then by series name pattern."""
 LINE_COLOURS: Final = {
     "50 of 100": "#7fc4ee",
     "90 of 100": "#3b8fd4",
@@ -69,7 +69,7 @@ LINE_COLOURS: Final = {
     "longest so far": "#7fc4ee",
     "waits now": "#3b8fd4",
 }
-"""The same for legends without a label. Other lines take a palette's colours."""
+"""Colors for series with a constant legend. Other series use Grafana's palette."""
 NODE_NAMES: Final[Names] = {
     -1: ("nobody", BAD),
     **{node: (f"node {node}", colour) for node, colour in enumerate(NODE_COLOURS, 1)},
@@ -77,7 +77,7 @@ NODE_NAMES: Final[Names] = {
 
 
 class _Look(Protocol):
-    """What the builders of all kinds of panels can do."""
+    """The methods common to the SDK's panel builders."""
 
     def title(self, title: str, /) -> Self: ...
     def description(self, description: str, /) -> Self: ...
@@ -102,13 +102,14 @@ def number(
     names: Names | None = None,
     idle: str = "idle",
 ) -> Panel:
-    """One value, large, on the colour that says how good it is. `idle`: what stands there without one, on no colour."""
+    """Build a stat panel colored by threshold or value. It shows `no_value` when there is no data."""
     plain = len(steps) == 1 and not names
     look = _dress(stat.Panel(), title, description, (query,), unit, steps, names)
     look.color_mode(common.BigValueColorMode.NONE if plain else common.BigValueColorMode.BACKGROUND_SOLID)
     look.graph_mode(common.BigValueGraphMode.NONE).justify_mode(common.BigValueJustifyMode.CENTER)
     look.text_mode(common.BigValueTextMode.VALUE).orientation(common.VizOrientation.AUTO)
-    look.text(build_common.VizTextDisplayOptions().value_size(30))  # else a short word fills the panel
+    # Otherwise short text is scaled to fill the panel.
+    look.text(build_common.VizTextDisplayOptions().value_size(30))
     look.reduce_options(build_common.ReduceDataOptions().calcs(["lastNotNull"])).no_value(idle)
     nothing = model.DashboardSpecialValueMapOptions(
         match=model.SpecialValueMatch.NULL_AND_NAN, result=model.ValueMappingResult(text=idle, color=PLAIN)
@@ -129,8 +130,7 @@ def lines(
     wide: bool = False,
     idle: str = "",
 ) -> Panel:
-    """Values over time. Thresholds are dashed lines; `bars` is for events, `steady` for what changes in steps, `wide`
-    for what may be 1 or a million. `idle`: what stands there without lines."""
+    """Build a time series panel with dashed threshold lines. It shows `no_value` when there is no data."""
     look = _dress(timeseries.Panel(), title, description, queries, unit, steps or ((None, GOOD),), None)
     look.color_scheme(build.FieldColor().mode(model.FieldColorModeId.PALETTE_CLASSIC_BY_NAME))
     mode = common.GraphThresholdsStyleMode.DASHED if steps else common.GraphThresholdsStyleMode.OFF
@@ -143,14 +143,14 @@ def lines(
     look.line_width(1).fill_opacity(60 if bars else 25 if stacked else 0)
     look.show_points(common.VisibilityMode.NEVER).axis_soft_min(0)
     if unit == "short":
-        look.axis_soft_max(4)  # else the axis jumps between 0 and 1 with each event
+        look.axis_soft_max(4)  # Keep the axis from rescaling on single events.
     if wide:
         scale = build_common.ScaleDistributionConfig().type(common.ScaleDistribution.SYMLOG).log(10)
         look.scale_distribution(scale.linear_threshold(1)).min(0)
     for name, colour in {name: colour for query in queries for name, colour in _colours(query.legend).items()}.items():
         fixed = {"mode": "fixed", "fixedColor": colour}
         look.override_by_regexp(f"/^{name}/", [model.DynamicConfigValue("color", fixed)])
-    # A gap of a few scrapes is what a crash looks like: it is not bridged.
+    # Do not connect across gaps, because they indicate a crash.
     look.span_nulls(False)
     if stacked or bars:
         look.stacking(build_common.StackingConfig().mode(common.StackingMode.NORMAL))
@@ -161,7 +161,7 @@ def lines(
 
 
 def lanes(title: str, description: str, *queries: Query, names: Names) -> Panel:
-    """A lane for each series; its colour is the state."""
+    """Build a state timeline with one row per series."""
     look = _dress(statetimeline.Panel(), title, description, queries, "none", ((None, PLAIN),), names)
     look.color_scheme(build.FieldColor().mode(model.FieldColorModeId.THRESHOLDS))
     look.show_value(common.VisibilityMode.AUTO).merge_values(True).row_height(0.85).fill_opacity(80).line_width(0)
@@ -177,7 +177,7 @@ def lanes(title: str, description: str, *queries: Query, names: Names) -> Panel:
 
 
 def parts(title: str, description: str, *queries: Query, unit: str, steps: Steps) -> Panel:
-    """A few values of one whole next to each other, as bars."""
+    """Build a horizontal bar gauge with one bar per query."""
     look = _dress(bargauge.Panel(), title, description, queries, unit, steps, None)
     look.orientation(common.VizOrientation.HORIZONTAL).display_mode(common.BarGaugeDisplayMode.BASIC)
     look.show_unfilled(False).value_mode(common.BarGaugeValueMode.COLOR).min(0)
@@ -186,7 +186,7 @@ def parts(title: str, description: str, *queries: Query, unit: str, steps: Steps
 
 
 def heat(title: str, description: str, query: Query, *, unit: str) -> Panel:
-    """How often values fell into each bucket of a histogram, over time."""
+    """Build a heatmap of histogram buckets over time."""
     look = _dress(heatmap.Panel(), title, description, (query,), unit, ((None, GOOD),), None)
     look.calculate(False).cell_gap(1).show_legend()
     look.y_axis(heatmap.YAxisConfig().unit(unit))
@@ -196,7 +196,7 @@ def heat(title: str, description: str, query: Query, *, unit: str) -> Panel:
 
 
 def nodes(title: str, description: str) -> Panel:
-    """A row for each node, a column for each of `queries.NODES`."""
+    """Build a table with one row per node and the columns in `queries.NODE_COLUMNS`."""
     look = _dress(table.Panel(), title, description, [query for _, _, query in NODES], "none", ((None, PLAIN),), None)
     look.show_header(True).cell_height(common.TableCellHeight.SM).min_width(70)
     names = {f"Value #{chr(ord('A') + index)}": column for index, (column, _, _) in enumerate(NODES)}
@@ -222,7 +222,7 @@ def nodes(title: str, description: str) -> Panel:
 
 
 def alerts(title: str, description: str, query: Query) -> Panel:
-    """The alerts that fire, and since when."""
+    """Build a table of firing alerts and their start times."""
     look = _dress(table.Panel(), title, description, (query,), "none", ((None, PLAIN),), None)
     look.show_header(True).cell_height(common.TableCellHeight.SM).no_value("no alert fires")
     look.with_transformation(
@@ -235,9 +235,11 @@ def alerts(title: str, description: str, query: Query) -> Panel:
             },
         )
     )
-    look.override_by_name("node", [model.DynamicConfigValue("noValue", "–")])  # of alerts about the whole cluster
+    # Cluster-wide alerts have no node label.
+    look.override_by_name("node", [model.DynamicConfigValue("noValue", "–")])
     look.override_by_name("since", [model.DynamicConfigValue("unit", "dateTimeFromNow")])
-    for column, width in (("severity", 80), ("node", 55), ("since", 130)):  # the rest is for the name
+    # The alert name takes the remaining width.
+    for column, width in (("severity", 80), ("node", 55), ("since", 130)):
         look.override_by_name(column, [model.DynamicConfigValue("custom.width", width)])
     colours = {"critical": BAD, "warning": WARN, "info": "blue"}
     values = {name: model.ValueMappingResult(color=colour, text=name) for name, colour in colours.items()}
@@ -252,7 +254,7 @@ def alerts(title: str, description: str, query: Query) -> Panel:
 
 
 def events(title: str, description: str, query: Query, sentences: dict[str, str]) -> Panel:
-    """What happened last, newest first. `sentences`: what each phase means, said of a node."""
+    """Build a table of failover phases, newest first, described by `phase_labels`."""
     look = _dress(table.Panel(), title, description, (query,), "none", ((None, PLAIN),), None)
     look.show_header(True).cell_height(common.TableCellHeight.SM).no_value("nothing yet")
     look.with_transformation(
@@ -278,7 +280,7 @@ def events(title: str, description: str, query: Query, sentences: dict[str, str]
 
 
 def mapping(names: Names) -> list[Any]:
-    """Values shown as words."""
+    """Convert value labels to Grafana value mappings."""
     return [
         model.ValueMap(
             options={
@@ -292,7 +294,7 @@ def mapping(names: Names) -> list[Any]:
 def _dress(
     look: L, title: str, description: str, queries: Sequence[Query], unit: str, steps: Steps, names: Names | None
 ) -> L:
-    """What all kinds of panels have."""
+    """Apply the settings common to all panel types."""
     look.title(title).description(description).datasource(DATA_SOURCE).unit(unit)
     thresholds = [model.Threshold(value=value, color=colour) for value, colour in steps]
     look.thresholds(build.ThresholdsConfig().mode(model.ThresholdsMode.ABSOLUTE).steps(thresholds))
@@ -312,7 +314,7 @@ def _target(query: Query, ref: str, *, is_heat: bool) -> prometheus.Dataquery:
 
 
 def _colours(legend: str) -> dict[str, str]:
-    """Of the lines that a query with this legend can have."""
+    """Return the fixed colors for the series that a legend template can produce."""
     if legend in LINE_COLOURS:
         return {legend: LINE_COLOURS[legend]}
     return next((colours for start, colours in LABEL_COLOURS.items() if legend.startswith(start)), {})

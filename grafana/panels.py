@@ -1,4 +1,4 @@
-"""Every panel: what is asked, how it looks, and one sentence that says what it shows."""
+"""Panel definitions: the title, description, queries and visualization of each panel."""
 
 from typing import Final
 
@@ -39,17 +39,17 @@ AGO: Final = "dateTimeFromNow"
 
 
 def up_to(limit: float, colour: str = BAD) -> Steps:
-    """Good below the limit."""
+    """Return threshold steps that change from good to `color` at `limit`."""
     return ((None, GOOD), (limit, colour))
 
 
 NONE: Final = up_to(1)
-"""Good if 0."""
+"""Thresholds for a count that should be zero."""
 
 GAP: Final[Steps] = ((None, GOOD), (FAILOVER_CRASH_S, WARN), (FAILOVER_POWER_CUT_S, BAD))
-"""What a failover may take after the death of a process, and of a machine."""
+"""The outage targets for a process crash and for a host failure."""
 
-# Now
+# Current status
 
 HEALTH = number(
     "Health",
@@ -202,7 +202,7 @@ SESSIONS = lines(
     "Sessions", "Client sessions in the replicated state; silent ones go in the end.", q.SESSIONS, unit="short"
 )
 
-# The log
+# Replicated log
 
 APPLIED = lines(
     "Slots applied",
@@ -302,7 +302,7 @@ PHASES_OVER_TIME = lines(
     steps=GAP,
 )
 
-# Links
+# Peer network
 
 LINKS = lanes(
     "Links",
@@ -334,7 +334,7 @@ REJECTED = lines(
     unit="ops",
 )
 
-# Inside a node
+# Node internals
 
 NODES = nodes("Nodes", "Where each node stands now; a node that does not answer has empty cells.")
 WAL_ERRORS = number("Failed writes", "Writes to the log that failed; each stops its node.", q.WAL_ERRORS, steps=NONE)
@@ -409,7 +409,7 @@ GARBAGE = lines(
 )
 FILES = lines("Open files", "File descriptors in use: connections and the log.", q.FILES, unit="short")
 
-# Engines side by side
+# Engine comparison
 
 SIDE_ANSWERS = lines(
     "Answers", "Answered requests per second of each cluster, by the engine that it runs.", q.SIDE_ANSWERS, unit="reqps"
@@ -509,7 +509,7 @@ BACKUP_LAG = lines(
 
 
 def of_number(application: str, told: Number) -> Panel:
-    """A metric that an application has of its own."""
+    """Build the panel for an application-defined metric."""
     title = told.name.removeprefix(f"{application}_").removesuffix("_total").removesuffix("_timestamp_seconds")
     title, query = title.replace("_", " ").capitalize(), q.of_number(told)
     if query.now:

@@ -1,7 +1,7 @@
-"""What the dashboards ask of Prometheus.
+"""PromQL queries for the dashboards.
 
-`$cluster` and `$node` are the dashboards' variables; `$__rate_interval` is at least four scrapes.
-Gauges of slots belong to one node and are never added up.
+`$cluster` and `$node` are dashboard variables, and `$__rate_interval` spans at least four scrapes. Slot gauges are per
+node and must never be summed.
 """
 
 from collections.abc import Sequence
@@ -35,41 +35,41 @@ NODE: Final = "node {{node}}"
 
 
 class Query(msgspec.Struct, frozen=True):
-    """One expression."""
+    """A PromQL expression with its legend and display options."""
 
     expr: str
     legend: str
     now: bool = False
-    """Only the newest value is wanted."""
+    """Whether to evaluate the expression only at the end of the time range."""
     empty_when: str = ""
-    """Why it may rightly give no data; everything else must. [issue: every panel has data during a crash test]"""
+    """The condition under which an empty result is expected. Tests require data from all other queries."""
     rows: bool = False
-    """The answer is a table with a column for each label."""
+    """Whether to format the result as a table with one column per label."""
 
 
 def now(expr: str, legend: str, empty_when: str = "") -> Query:
-    """An expression of which only the newest value is shown."""
+    """Build an instant query."""
     return Query(expr, legend, now=True, empty_when=empty_when)
 
 
 def rows(expr: str, empty_when: str = "") -> Query:
-    """An expression whose newest values fill a table."""
+    """Build an instant query in table format."""
     return Query(compact(expr), "{{node}}", now=True, empty_when=empty_when, rows=True)
 
 
 def worst(selector: str, legend: str, by: str = "cluster") -> Query:
-    """What is "up" or "well" as a lane. In a long view a second without service must not vanish between two points."""
+    """Build a query for the minimum in each step, so that brief outages stay visible in long ranges."""
     return Query(f"min by ({by}) (min_over_time({selector}[$__interval]) or {selector})", legend)
 
 
 def rate(counter: str, by: str, legend: str, *, where: str = "", above_0: bool = False) -> Query:
-    """A counter per second, added up by labels."""
+    """Build a query for a counter's per-second rate, summed by the given labels."""
     selector = ", ".join(filter(None, (N, where)))
     return Query(f"sum by ({by}) (rate({counter}{{{selector}}}[{RATE}]))" + (" > 0" if above_0 else ""), legend)
 
 
 def quantile(share: float, histogram: str, by: str, legend: str, where: str = N) -> Query:
-    """A quantile of a histogram over the last few scrapes."""
+    """Build a query for a histogram quantile over the rate interval."""
     levels = f"{by}, le" if by else "le"
     return Query(
         f"histogram_quantile({share:g}, sum by ({levels}) (rate({histogram}_bucket{{{where}}}[{RATE}])))", legend
@@ -77,16 +77,16 @@ def quantile(share: float, histogram: str, by: str, legend: str, where: str = N)
 
 
 def gauge(metric: str, legend: str = NODE) -> Query:
-    """A gauge of each node."""
+    """Build a query for a gauge on each selected node."""
     return Query(f"max by (node) ({metric}{{{N}}})", legend)
 
 
 def counted(counter: str, by: str, legend: str) -> Query:
-    """How often something happened lately, in whole numbers."""
+    """Build a query for a counter's increase over the rate interval, rounded to an integer."""
     return Query(f"sum by ({by}) (round(increase({counter}{{{N}}}[{RATE}])))", legend)
 
 
-# Now
+# Current status
 
 HEALTH_NOW: Final = now(f"{HEALTH}{{{C}}}", "health")
 HEALTH_OVER_TIME: Final = worst(f"{HEALTH}{{{C}}}", "health")
@@ -109,7 +109,7 @@ REQUESTS_BY_OUTCOME: Final = rate("paxos_client_requests_total", "outcome", "{{o
 REQUESTS_BY_OP: Final = rate("paxos_client_requests_total", "op", "{{op}}", above_0=True)
 REQUESTS_BY_NODE: Final = rate("paxos_client_requests_total", "node", NODE)
 SERVED: Final = 'outcome=~"ok|rejected|duplicate"'
-"""What a client takes for an answer; the bank's "not enough funds" is one."""
+"""The outcomes that count as completed, including application rejections such as insufficient funds."""
 REQUESTS_UNSERVED: Final = rate(
     "paxos_client_requests_total", "outcome", "{{outcome}}", where='outcome!~"ok|rejected|duplicate"'
 )
@@ -134,7 +134,7 @@ REJECTED: Final = rate("paxos_connections_rejected_total", "reason", "{{reason}}
 PROPOSALS_OPEN: Final = gauge("paxos_proposals_open")
 SESSIONS: Final = gauge("paxos_sessions")
 
-# Clients' own view
+# Client-side metrics
 
 BENCH_RTT: Final = tuple(
     quantile(share, "bankclient_request_duration_seconds", "", f"{share * 100:g} of 100", where=C)
@@ -150,7 +150,7 @@ BENCH_RECONNECTS: Final = Query(
     f"sum by (cause) (round(increase(bankclient_reconnects_total{{{C}}}[{RATE}])))", "{{cause}}"
 )
 
-# The log
+# Replicated log
 
 COMMIT: Final = quantile(0.99, "paxos_commit_duration_seconds", "node", NODE)
 APPLY: Final = quantile(0.99, "paxos_apply_duration_seconds", "node", NODE)
@@ -168,21 +168,21 @@ SINCE_SNAPSHOT: Final = Query(
 # Failover
 
 PHASES: Final = ("detect", "elect", "phase1", "fill", "first_commit")
-"""Phases of nodes in their order."""
+"""Server-side failover phases, in order."""
 
 CLIENT_PHASES: Final = ("client_timeout", "reconnect")
-"""What comes between filling and the first commit, as only a client can see it: by a bench with --metrics-port."""
+"""Client-side phases between `fill` and `first_commit`, exported by benchmarks with --metrics-port."""
 
 _LEADS: Final = f"and on (cluster, node) paxos_is_leader{{{C}}} == 1"
 
 
 def phase_now(phase: str) -> Query:
-    """How long a phase took when the present leader took over."""
+    """Build a query for the duration of a phase in the current leader's failover."""
     return now(f'max(paxos_failover_phase_seconds{{{C}, phase="{phase}"}} {_LEADS})', phase)
 
 
 def client_phase_now(phase: str) -> Query:
-    """How long the clients of a bench were in a phase when they last looked for the leader."""
+    """Build a query for the duration of a phase in the benchmark clients' last failover."""
     return now(f'max(bankclient_failover_phase_seconds{{{C}, phase="{phase}"}})', phase)
 
 
@@ -201,7 +201,7 @@ TAKEN_OVER: Final = now(
     f'max(paxos_failover_phase_start_timestamp_seconds{{{C}, phase="phase1"}}) * 1000', "last phase 1"
 )
 PHASE_STARTS: Final = f"paxos_failover_phase_start_timestamp_seconds{{{C}}} * 1000 > 0"
-"""In milliseconds, as annotations want them."""
+"""Phase start times in milliseconds, the unit that Grafana annotations require."""
 EVENTS: Final = rows(f"max by (node, phase) (paxos_failover_phase_start_timestamp_seconds{{{C}}}) * 1000 > 0")
 TAKE_OVERS: Final = f'paxos_failover_phase_start_timestamp_seconds{{{C}, phase="phase1"}} * 1000 > 0'
 CLIENT_STARTS: Final = f"bankclient_failover_phase_start_timestamp_seconds{{{C}}} * 1000 > 0"
@@ -215,7 +215,7 @@ BYTES: Final = rate("paxos_network_bytes_total", "node, direction", "node {{node
 MESSAGES: Final = rate("paxos_messages_sent_total", "type", "{{type}}", above_0=True)
 DROPPED: Final = rate("paxos_messages_dropped_total", "reason", "{{reason}}")
 
-# Inside a node
+# Node internals
 
 REACTOR: Final = Query(f"{REACTOR_P99}{{{N}}}", NODE)
 REACTOR_BUCKETS: Final = Query(f"sum by (le) (increase(paxos_reactor_lag_seconds_bucket{{{N}}}[{RATE}]))", "{{le}}")
@@ -247,9 +247,9 @@ NODES: Final[Sequence[tuple[str, str, Query]]] = (
     ("space left", "bytes", rows(f"max by (node) (paxos_disk_free_bytes{{{N}}})")),
     ("started", "dateTimeFromNow", rows(f'max by (node) (process_start_time_seconds{{{N}, job="{JOB}"}}) * 1000')),
 )
-"""Columns of the table of nodes: title, unit, query."""
+"""The (title, unit, query) of each column in the node table."""
 
-# Engines side by side: of all clusters that Prometheus knows, so that two of them can be compared
+# Engine comparison. These queries cover all monitored clusters.
 
 _ENGINE: Final = "* on (cluster, node) group_left (engine) paxos_node_info"
 _SIDES: Final = "{{engine}} ({{cluster}})"
@@ -258,15 +258,15 @@ _ANSWERED: Final = f"sum by (cluster, engine) (rate(paxos_client_requests_total{
 
 
 def side_quantile(share: float, histogram: str) -> Query:
-    """A quantile of a histogram for each engine."""
+    """Build a query for a histogram quantile by cluster and engine."""
     rates = f"sum by (cluster, engine, le) (rate({histogram}_bucket[{RATE}]) {_ENGINE})"
     return Query(f"histogram_quantile({share:g}, {rates})", _SIDES)
 
 
 def side_per_answer(counter: str, where: str = "") -> Query:
-    """How much of a counter each answer costs, over all nodes of a cluster."""
+    """Build a query for a counter's cluster-wide increase per completed request."""
     spent = f"sum by (cluster, engine) (rate({counter}{where}[{RATE}]) {_ENGINE})"
-    return Query(f"{spent} / ({_ANSWERED} >= 3)", _SIDES)  # with fewer, heartbeats would be all that one sees
+    return Query(f"{spent} / ({_ANSWERED} >= 3)", _SIDES)  # At lower request rates, heartbeats dominate.
 
 
 SIDE_ANSWERS: Final = Query(_ANSWERED, _SIDES)
@@ -285,7 +285,7 @@ SIDE_BUSIEST: Final = Query(
 
 
 def of_engine(expr: str, legend: str) -> Query:
-    """What only one engine has."""
+    """Build a query that returns data for only one engine."""
     return Query(expr, legend, empty_when=_OTHER_ENGINE)
 
 
@@ -321,7 +321,7 @@ BACKUP_LAG: Final = of_engine(f"max by (peer) (paxos_backup_lag_slots{{{C}}})", 
 
 
 def of_number(number: Number) -> Query:
-    """What only one application has: of a counter how fast it grows, else what each node shows."""
+    """Build the query for an application metric: a counter's rate, a timestamp or a gauge's value."""
     name, reason = number.name, "the cluster runs another application"
     if name.endswith("_timestamp_seconds"):
         return now(f"max({name}{{{C}}} > 0) * 1000", "when", empty_when=reason)
@@ -331,7 +331,7 @@ def of_number(number: Number) -> Query:
 
 
 OF_NUMBERS: Final = tuple(of_number(number) for app in APPLICATIONS.values() for number in app.state_machine().numbers)
-"""No panel names these. The tests find them here, and learn when each may be empty."""
+"""The application metric queries, listed so that tests can look up their `empty_when` conditions."""
 FOLLOWERS: Final = gauge("paxos_feed_followers")
 FEED_EVENTS: Final = rate("paxos_feed_events_total", "node", NODE)
 

@@ -10,7 +10,7 @@ FOLDER = Path(__file__).parent / "rules"
 
 
 def generated() -> dict[Path, str]:
-    """The generated files and what belongs in them."""
+    """Return the contents of each generated file by path."""
     return {
         FOLDER / "paxos-recording.yml": recording_yaml("paxos-recording", RECORDINGS, "recording.py"),
         FOLDER / "paxos-alerts.yml": alerts_yaml("paxos-alerts", ALERTS, RUNBOOKS, "alerts.py"),

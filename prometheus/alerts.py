@@ -1,4 +1,4 @@
-"""Alert rules. What clients notice is critical, what may become that is a warning."""
+"""Alerting rules. Problems that affect clients are critical; those that may soon do so are warnings."""
 
 from typing import Final
 

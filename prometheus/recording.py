@@ -1,7 +1,7 @@
-"""Recording rules: what alerts and dashboards ask for more than once, and what only a rule can remember.
+"""Recording rules for shared expressions and for state that must persist between evaluations.
 
-Nodes are told apart by the target labels `cluster` and `node`, see prometheus_sd.py. Slots and leaders of several nodes
-are compared with `max`, never added.
+The `cluster` and `node` target labels identify a node; see prometheus_sd.py. Slot numbers and leader IDs are aggregated
+with `max`, never summed.
 """
 
 from typing import Final
@@ -10,7 +10,7 @@ from prometheus.rules import Recording
 from prometheus.thresholds import EVALUATION_S, JOB
 
 SEEN_BY_PEERS: Final = 'label_replace(max by (cluster, peer) (paxos_peer_up), "node", "$1", "peer", "(.+)")'
-"""1 if some node has a link to the node, 0 if none has: nodes that discovery has forgotten are in it too."""
+"""1 if any peer is connected to the node, otherwise 0. It includes nodes missing from service discovery."""
 
 NODE_UP: Final = "node:paxos_up:min"
 LAG: Final = "node:paxos_applied_slot:lag"
@@ -28,12 +28,15 @@ LEADER_CHANGES: Final = "cluster:paxos_leader_changes:increase10m_max"
 LATENCY_P99: Final = "cluster:paxos_client_request_duration_seconds:p99_1m"
 
 DOWN, DEGRADED, HEALTHY = 0, 1, 2
-"""Values of HEALTH: clients are not served; they are, but nodes are missing; all is well."""
+"""Values of `HEALTH`: unavailable, available with some nodes down, and available with all nodes up."""
 
 
 def _changed(series: str) -> str:
-    """When the series got its present value. A rule that reads its own last value: it survives a restart of Prometheus
-    of up to five minutes, and begins with the first value seen."""
+    """Return an expression for the time at which `series` last changed.
+
+    The rule reads its own previous value, so it survives Prometheus downtime of up to five minutes. Initially it yields
+    the time of the first sample.
+    """
     return f"""
 (timestamp({series}) and {series} != {series} offset {EVALUATION_S}s)
 or {series.rpartition(":")[0]}:changed_timestamp_seconds
@@ -45,7 +48,7 @@ def _p99(histogram: str, level: str) -> str:
 
 
 _LEADING: Final = "(paxos_round and on (cluster, node) paxos_is_leader == 1)"
-"""Rounds of nodes that say that they lead. A leader that was frozen says so for a moment after it was replaced."""
+"""The rounds of nodes that claim leadership. A paused leader briefly does so after being replaced."""
 
 NODES: Final = (
     Recording(

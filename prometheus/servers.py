@@ -1,4 +1,4 @@
-"""A real Prometheus and a real Alertmanager with the project's own configuration, for tests."""
+"""Test helpers that run Prometheus and Alertmanager with the project's configuration."""
 
 import json
 import math
@@ -28,22 +28,22 @@ PROGRAMS: Final = {
     "prometheus": ("prometheus",),
     "prometheus-alertmanager": ("prometheus-alertmanager", "alertmanager"),
 }
-"""Debian package, and the names under which its program may be installed."""
+"""The possible executable names for each Debian package."""
 
 
 class MissingProgram(Exception):
-    """A program is not installed. The text says what to do."""
+    """A required program is not installed."""
 
 
 class NotInTime(AssertionError):
-    """What was waited for did not come."""
+    """An awaited condition did not become true."""
 
 
 def program(package: str) -> str:
-    """Where the program of a Debian package is.
+    """Return the path of a Debian package's executable.
 
     Raises:
-        MissingProgram: nowhere.
+        MissingProgramError: The program is not installed.
     """
     for name in PROGRAMS[package]:
         if found := shutil.which(name):
@@ -52,10 +52,10 @@ def program(package: str) -> str:
 
 
 def until(is_true: Callable[[], bool], timeout_s: float, what: str) -> None:
-    """Wait for something that other processes bring about.
+    """Poll until `condition` returns true.
 
     Raises:
-        NotInTime: it did not come.
+        WaitTimeoutError: `timeout_s` elapsed first.
     """
     deadline = time.monotonic() + timeout_s
     while not is_true():
@@ -65,24 +65,24 @@ def until(is_true: Callable[[], bool], timeout_s: float, what: str) -> None:
 
 
 class Prometheus:
-    """Its API, and the folder of its targets."""
+    """Access to a test Prometheus server's HTTP API and target files."""
 
     def __init__(self, port: int, folder: Path) -> None:
         self.address = f"http://127.0.0.1:{port}"
         self._targets = folder / "targets"
 
     def set_targets(self, name: str, text: str) -> None:
-        """Scrape what a file of targets names. Prometheus notices by itself."""
+        """Atomically replace a target file, which Prometheus reloads automatically."""
         path = self._targets / f"{name}.yml"
         unfinished = path.with_suffix(".new")
         unfinished.write_text(text, encoding="utf-8")
         unfinished.replace(path)
 
     def get(self, path: str, **parameters: object) -> Any:
-        """The `data` of an answer.
+        """Call an API endpoint and return the `data` field of the response.
 
         Raises:
-            URLError: it does not answer, or does not accept the question.
+            URLError: The server is unreachable or rejected the request.
         """
         body = urlencode(parameters, doseq=True).encode()
         request = Request(f"{self.address}/api/v1/{path}", data=body if parameters else None)
@@ -90,34 +90,34 @@ class Prometheus:
             return json.load(answer)["data"]
 
     def now(self, expr: str) -> list[tuple[dict[str, str], float]]:
-        """Labels and value of each series of an expression."""
+        """Run an instant query and return the labels and value of each series."""
         return [(one["metric"], float(one["value"][1])) for one in self.get("query", query=expr)["result"]]
 
     def numbers(self, expr: str, start: float, end: float) -> int:
-        """How many numbers an expression gives between two times, second by second. NaN is none."""
+        """Count the non-NaN samples of `expr` between two Unix times, at one-second resolution."""
         found = self.get("query_range", query=expr, start=start, end=end, step=1)["result"]
         return sum(not math.isnan(float(value)) for one in found for _, value in one["values"])
 
     def wait(self, expr: str, timeout_s: float) -> None:
-        """Wait until an expression gives something.
+        """Wait until `expr` returns at least one series.
 
         Raises:
-            NotInTime: it did not.
+            WaitTimeoutError: `timeout_s` elapsed first.
         """
         until(lambda: bool(self.now(expr)), timeout_s, expr)
 
 
 class Alertmanager:
-    """Its API."""
+    """Access to a test Alertmanager's HTTP API."""
 
     def __init__(self, port: int) -> None:
         self.address = f"http://127.0.0.1:{port}"
 
     def alerts(self) -> list[dict[str, Any]]:
-        """What it knows to be firing: labels, annotations, and `status.state`, active or suppressed.
+        """Return the firing alerts, each with labels, annotations and a `status.state` of active or suppressed.
 
         Raises:
-            URLError: it does not answer.
+            URLError: The server is unreachable.
         """
         with urlopen(f"{self.address}/api/v2/alerts", timeout=CALL_S) as answer:
             found: list[dict[str, Any]] = json.load(answer)
@@ -128,14 +128,16 @@ class Alertmanager:
 def prometheus(
     folder: Path, targets: Mapping[str, str], hold: str | None = None, certs: Path | None = None
 ) -> Iterator[Prometheus]:
-    """Prometheus, with prometheus/prometheus.yml as it is, scraping these targets (file name -> text).
+    """Run Prometheus with the project's configuration and rules.
 
     Args:
-        hold: let alerts fire after so long at the latest, e.g. "2s". None: as the rules say.
-        certs: the folder with its certificate. None: it scrapes in clear text.
+        directory: The directory for configuration, data and logs.
+        targets: The contents of each target file, by name.
+        for_duration: A replacement for every alert's `for` duration, such as "2s".
+        cert_dir: The directory with Prometheus's certificate, or None to scrape without TLS.
 
     Raises:
-        MissingProgram: it is not installed.
+        MissingProgramError: Prometheus is not installed.
     """
     command = [program("prometheus")]
     shutil.copytree(HERE / "rules", folder / "rules")
@@ -165,10 +167,10 @@ def prometheus(
 
 @contextmanager
 def alertmanager(folder: Path) -> Iterator[Alertmanager]:
-    """Alertmanager, with prometheus/alertmanager.yml as it is.
+    """Run Alertmanager with the project's configuration.
 
     Raises:
-        MissingProgram: it is not installed.
+        MissingProgramError: Alertmanager is not installed.
     """
     (port,) = free_ports(1)
     api = Alertmanager(port)
@@ -207,5 +209,5 @@ def _running(command: list[str], log: Path, ask: Callable[[], object]) -> Iterat
 
 
 def targets(config: Config) -> str:
-    """The nodes of a configuration, as a file for `file_sd_configs`."""
+    """Render the configured nodes as a `file_sd_configs` file."""
     return targets_text(config.shared.cluster, pages_of(config))

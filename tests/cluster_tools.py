@@ -1,4 +1,4 @@
-"""Running our programs as people do, and clusters for several tests."""
+"""Helpers that run the console scripts as subprocesses."""
 
 import os
 import subprocess
@@ -8,13 +8,13 @@ from pathlib import Path
 from tests import relaxed_timeouts
 
 PATIENCE_S = 240.0
-"""For one command on a busy machine."""
+"""The timeout for one command, generous enough for a busy host."""
 
 
 def start(
     program: str, *words: object, cwd: Path | None = None, env: Mapping[str, str] | None = None
 ) -> "subprocess.Popen[str]":
-    """Start one of our programs with pipes, as its console script would. `env` is added to the environment."""
+    """Start a console script with piped standard streams. `env` extends the environment."""
     clean = {name: value for name, value in os.environ.items() if not name.startswith("PAXOS_") or "TEST" in name}
     return subprocess.Popen(
         [*relaxed_timeouts.program(program), *map(str, words)],
@@ -30,7 +30,7 @@ def start(
 def run(
     program: str, *words: object, text: str = "", cwd: Path | None = None, env: Mapping[str, str] | None = None
 ) -> "subprocess.CompletedProcess[str]":
-    """Run one of our programs to its end. `text` goes to its stdin."""
+    """Run a console script to completion, with `text` as its standard input."""
     process = start(program, *words, cwd=cwd, env=env)
     try:
         out, err = process.communicate(text, timeout=PATIENCE_S)
@@ -43,7 +43,7 @@ def run(
 def succeed(
     program: str, *words: object, text: str = "", cwd: Path | None = None, env: Mapping[str, str] | None = None
 ) -> str:
-    """Run one of our programs, which must end with exit code 0, and return what it printed on stdout."""
+    """Run a console script, assert that it succeeds and return its standard output."""
     done = run(program, *words, text=text, cwd=cwd, env=env)
     assert done.returncode == 0, f"{program} {words} ended with {done.returncode}:\n{done.stdout}\n{done.stderr}"
     return done.stdout

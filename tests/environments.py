@@ -1,5 +1,4 @@
-"""Virtual environments as `pip install` would make them, without any download: of all that is installed here, they see
-what a project requires, and what that requires in turn."""
+"""Offline virtual environments that contain only a wheel and its transitive dependencies."""
 
 import re
 import subprocess
@@ -14,7 +13,7 @@ from packaging.requirements import Requirement
 
 
 def build(project: Path, folder: Path) -> Path:
-    """The wheel of a project."""
+    """Build the project's wheel in `directory` and return its path."""
     build = [sys.executable, "-m", "hatchling", "build", "--target", "wheel", "--directory", str(folder)]
     subprocess.run(build, cwd=project, stdin=subprocess.DEVNULL, capture_output=True, check=True)
     (wheel,) = folder.glob("*.whl")
@@ -22,7 +21,7 @@ def build(project: Path, folder: Path) -> Path:
 
 
 def install(wheel: Path, home: Path) -> Path:
-    """A new environment with a wheel and what it requires. Returns its Python."""
+    """Create an environment with the wheel and symlinks to its dependencies. Return its interpreter."""
     venv.create(home, symlinks=True)
     (packages,) = home.glob("lib/python3*/site-packages")
     with zipfile.ZipFile(wheel) as archive:
@@ -39,7 +38,7 @@ def install(wheel: Path, home: Path) -> Path:
 
 
 def _all_of(required: Iterable[str]) -> set[str]:
-    """The names of what these requirements need, and of what that needs."""
+    """Return the names of the required distributions and their transitive dependencies."""
     seen: set[tuple[str, str]] = set()
     open_ones = [(Requirement(text), "") for text in required]
     while open_ones:

@@ -1,5 +1,7 @@
-"""A busy machine lets any process stand still for a second. Nodes then choose another leader, and clients ask again
-elsewhere. That is right, but a test that counts slots, leaders or reconnects must rule it out. These do."""
+"""Long timeouts for tests that count slots, leaders or reconnects.
+
+A busy host can stall any process for a second, which would otherwise trigger elections and client retries.
+"""
 
 import sys
 from pathlib import Path
@@ -11,20 +13,20 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted_lab.local.cluster import LocalCluster
 
 STEADY: Final = "detector: {delay: 10s}\ntimeouts: {disk_slow: 60s}\n"
-"""Lines of a configuration: a slow leader stays. A dead one is still noticed at once."""
+"""Configuration that keeps a slow leader in place. A crashed leader is still detected immediately."""
 
 PATIENT: Final = ("--dial-timeout=10s", "--read-timeout=10s", "--write-timeout=10s", "--timeout=60s")
-"""Options of a client: it stays with a slow node."""
+"""Options that keep a client connected to a slow node."""
 
 
 def program(name: str) -> list[str]:
-    """The words that start one of our programs as its console script does, with patience. Later options win."""
+    """Return the command line for a console script with long timeouts, which later options can override."""
     patience = PATIENT if name.endswith("client") else ("--timeout=60s",) if name == "paxosctl" else ()
     return [str(Path(sys.executable).with_name(name)), *patience]
 
 
 def at_rest(cluster: LocalCluster) -> dict[NodeId, NodeStatus]:
-    """What the living nodes say once all follow one leader and have applied the same. They must agree."""
+    """Wait until the live nodes are quiescent, assert that they agree and return their statuses."""
     found: dict[NodeId, NodeStatus] = {}
 
     def is_quiet() -> bool:

@@ -1,11 +1,12 @@
-"""The pages can be typed: every console, sh and python block of every page works, in an empty folder for each page.
+"""Run the `console`, `sh` and `python` examples of each documentation page in a fresh directory.
 
-A `console` block is what one types at a prompt. What runs there until ctrl-C is typed in a terminal of its own.
-An `sh` block is a script, and a `python` block that begins with `# NAME.py` is that file. The few blocks that cannot
-run in a test stand behind a comment that readers do not see, `<!-- not run: WHY -->`; where it is a page's first line,
-it speaks of the whole page. A comment `<!-- answer: TEXT -->` says what one answers when a program asks.
+In a `console` block, lines that start with `$` are run, long-running commands in the background. An `sh` block runs as
+a script. A `python` block that starts with `# NAME.py` is saved under that name.
 
-The blocks run in an environment that contains only the wheel and its dependencies.
+The comment `<!-- not run: REASON -->` skips the next block, or the whole page if it is the first line. `<!-- answer:
+TEXT -->` supplies the input for prompts.
+
+The environment contains only the wheel and its dependencies.
 """
 
 import contextlib
@@ -29,7 +30,7 @@ PAGES = [ROOT / "README.md", *sorted({*(ROOT / "docs").rglob("*.md"), *ROOT.glob
 SCRIPTS = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["scripts"]
 
 IN_REPOSITORY: Final = ROOT / "prometheus" / "README.md"
-"""Uses files that are in no wheel."""
+"""The page whose examples use files that are not in the wheel."""
 
 KINDS: Final = ("console", "sh", "python")
 NOT_RUN: Final = "<!-- not run: "
@@ -39,7 +40,7 @@ BLOCK: Final = re.compile(
     re.MULTILINE | re.DOTALL,
 )
 LIMIT_S: Final = 1200
-"""For a page that hangs. The longest one takes a minute, and five on a busy machine."""
+"""The timeout per page. The slowest page takes one minute, or five on a busy host."""
 
 UNTIL_CTRL_C: Final = {
     r"paxosnode|paxosctl archive \w": "",
@@ -48,7 +49,7 @@ UNTIL_CTRL_C: Final = {
     "paxosctl targets": "nodes 1, 2, 3",
     "prometheus": "Server is ready",
 }
-"""Commands that get a terminal of their own, and what one waits for there before one goes on."""
+"""Patterns for long-running commands, each with the output that indicates readiness."""
 
 BEGIN: Final = """\
 set -emu -o pipefail
@@ -57,7 +58,7 @@ trap 'echo "this failed: $BASH_COMMAND" >&2' ERR
 
 
 class Block(NamedTuple):
-    """What a page shows to be typed."""
+    """A fenced code block in a documentation page."""
 
     line: int
     kind: str
@@ -67,7 +68,7 @@ class Block(NamedTuple):
 
 
 def blocks(page: Path) -> Iterator[Block]:
-    """Those of a page, in their order."""
+    """Yield the page's shell and Python blocks in order."""
     text = page.read_text(encoding="utf-8")
     for found in BLOCK.finditer(text):
         if found["kind"] in KINDS:
@@ -76,7 +77,7 @@ def blocks(page: Path) -> Iterator[Block]:
 
 
 def script(block: Block) -> str:
-    """A block as bash runs it."""
+    """Translate a code block to a bash script."""
     if file := re.match(r"# (\w+\.py)\n", block.text):
         return f"cat >{file[1]} <<'END OF THE BLOCK'\n{block.text}END OF THE BLOCK\n"
     if block.kind == "python":
@@ -90,7 +91,7 @@ def script(block: Block) -> str:
 
 
 def typed(command: str) -> str:
-    """One command that is typed at a prompt."""
+    """Adapt an interactive command so that it runs unattended."""
     if command.startswith("prometheus") and not shutil.which("prometheus"):
         return ""
     for pattern, words in UNTIL_CTRL_C.items():
@@ -98,7 +99,8 @@ def typed(command: str) -> str:
             log = f"{crc32(command.encode())}.log"
             wait = f"until grep -qs '{words}' {log}; do kill -0 $!; sleep 0.1; done\n" if words else ""
             return f"{{ {command}}} >{log} 2>&1 &\n{wait}"
-    if report := re.match(r"paxoscluster failover .*--report (\S+)", command):  # a busy machine is slower than promised
+    # A busy host may miss the timing target.
+    if report := re.match(r"paxoscluster failover .*--report (\S+)", command):
         return f"{{ {command}}} || grep -m 1 verdict {report[1]}/report.json | grep missed\n"
     if command == "paxosctl config make --out cluster.yml\n":  # Other examples use the default ports.
         return f"{command.rstrip()} --base-port $((PAXOS_BASE_PORT + 90))\n"
@@ -108,12 +110,12 @@ def typed(command: str) -> str:
 
 
 def end_all_in(folder: Path) -> None:
-    """Kill what a page has started and left running."""
+    """Kill every process whose working directory is under `directory`."""
     left = True
     while left:
         left = False
         for process in Path("/proc").glob("[0-9]*"):
-            with contextlib.suppress(OSError):  # it has ended, or is another user's
+            with contextlib.suppress(OSError):  # The process has exited or belongs to another user.
                 if Path(os.readlink(process / "cwd")).is_relative_to(folder):
                     os.kill(int(process.name), signal.SIGKILL)
                     left = True
@@ -137,7 +139,7 @@ def test_what_a_page_says_works_as_typed(page: Path, python: Path, tmp_path: Pat
     for name in ("Makefile", "pyproject.toml"):
         shutil.copy2(ROOT / name, folder)
     shutil.copytree(ROOT / "requirements", folder / "requirements")
-    for name in (".ready", "bin/activate"):  # `make` has set it all up, and PATH is below
+    for name in (".ready", "bin/activate"):  # Make the environment look already set up.
         (folder / ".venv" / name).touch()
     if page == IN_REPOSITORY:
         shutil.copytree(ROOT / "prometheus" / "rules", folder / "prometheus" / "rules")
@@ -161,7 +163,7 @@ def test_what_a_page_says_works_as_typed(page: Path, python: Path, tmp_path: Pat
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=subprocess.STDOUT,
-                start_new_session=True,  # passwords are not asked for at the terminal of who runs the tests
+                start_new_session=True,  # Keep password prompts away from the developer's terminal.
                 check=False,
             )
     finally:
@@ -171,7 +173,7 @@ def test_what_a_page_says_works_as_typed(page: Path, python: Path, tmp_path: Pat
 
 
 def test_shell_commands_are_in_blocks_that_are_run() -> None:
-    """A block without a language, or with one that nobody runs, would only look as if it could be typed."""
+    """Commands in a block with a missing or different language would silently go untested."""
     for page in PAGES:
         for found in re.finditer(r"^```(.*)\n((?:\$|paxos\w+|\w+client|make) .*)", page.read_text(), re.MULTILINE):
             assert found[1] in KINDS, f"{page.relative_to(ROOT)}: {found[0]}"

@@ -1,4 +1,4 @@
-"""The pages lead where they say: links, headings, and the rules that the code cites by number."""
+"""Checks of documentation links, anchors and protocol rule citations."""
 
 import re
 from functools import cache
@@ -22,12 +22,12 @@ FOLDERS = ("paxos_twisted", "client", "lab", "tests", "ansible", "benchmarks", "
 
 LINK = re.compile(r"\]\(([^)\s#]*)(?:#([^)\s]+))?\)")
 CITED = re.compile(r"\brules? (\d+(?:(?:, | and |-| to )\d+)*)")
-"""[rule 51], [rules 62, 67], [rules 51 to 53]."""
+"""Matches citations such as [rule 51], [rules 62, 67] and [rules 51 to 53]."""
 
 
 @cache
 def headings(page: Path) -> set[str]:
-    """The anchors that GitHub makes of a page's headings; of the gallery, its films."""
+    """Return the GitHub anchors of a page's headings, or the recording names in the gallery."""
     if page.name == "gallery.html":
         return set(re.findall(r'"name":"([^"]+)","rule":"[^"]+","film":\{', page.read_text()))
     found = re.findall(r"^#+ (.+)$", page.read_text(), re.MULTILINE)

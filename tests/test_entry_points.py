@@ -12,7 +12,6 @@ import pytest
 
 
 def in_session(leader: int) -> int:
-    """How many processes there are."""
     count = 0
     for entry in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):

@@ -1,4 +1,4 @@
-"""The wheel: it installs into a clean environment with its commands and its plugin, also where it cannot write."""
+"""Tests of the installed wheel's console scripts and twistd plugin, including read-only installs."""
 
 import os
 import shutil
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.integration
 
 
 def run(command: Sequence[object], cwd: Path) -> str:
-    """Run a command outside the repository and return what it printed; a failing one fails the test."""
+    """Run a command in a clean environment, assert that it succeeds and return its output."""
     clean = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "PAXOS_"))}
     words = [str(word) for word in command]
     done = subprocess.run(
@@ -33,26 +33,25 @@ def run(command: Sequence[object], cwd: Path) -> str:
 
 @pytest.fixture(scope="module")
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The wheel, built as `make wheel` does."""
+    """Build the wheel as `make wheel` does."""
     return build(ROOT, tmp_path_factory.mktemp("dist"))
 
 
 @pytest.fixture(scope="module")
 def installed(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """A fresh environment with the wheel in it. The libraries are borrowed from the environment of the tests."""
+    """Install the wheel in a new environment that reuses the test environment's dependencies."""
     home = tmp_path_factory.mktemp("installed") / "venv"
     run([sys.executable, "-m", "venv", "--without-pip", home], home.parent)
     pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "--python", home / "bin" / "python", "install"]
     run([*pip, "--quiet", "--no-deps", "--no-index", wheel], home.parent)
-    # Only now, so that pip saw an empty environment. Folders named in a .pth file come last on the path, and .pth files
-    # in them are not read: the editable install of the tests' environment stays invisible.
+    # Add the path after pip has run, so that pip sees an empty environment. Nested .pth files are not processed, so the
+    # test environment's editable install stays hidden.
     (packages_of(home) / "borrowed.pth").write_text(sysconfig.get_path("purelib") + "\n")
     yield home
     shutil.rmtree(home)
 
 
 def packages_of(home: Path) -> Path:
-    """The folder of installed packages of a virtual environment."""
     (packages,) = home.glob("lib/python3*/site-packages")
     return packages
 
@@ -83,7 +82,7 @@ def test_console_script_tells_its_version(installed: Path, script: str) -> None:
 
 
 def twistd(home: Path, *arguments: str) -> list[str | Path]:
-    """`twistd` as the environment's own interpreter runs it (the borrowed script belongs to another one)."""
+    """Return a command that runs `twistd` with the environment's own interpreter."""
     return [home / "bin" / "python", "-c", "from twisted.scripts.twistd import run; run()", *arguments]
 
 
@@ -96,7 +95,7 @@ def test_twistd_shows_the_options_of_the_node(installed: Path) -> None:
 
 
 def without_root_power(command: Sequence[str | Path]) -> list[str | Path]:
-    """The command, for which file permissions count even when root runs it."""
+    """Wrap a command so that file permissions apply even to root."""
     if os.geteuid() != 0:
         return list(command)
     return ["setpriv", "--bounding-set=-dac_override", "--inh-caps=-dac_override", "--", *command]

@@ -1,10 +1,10 @@
-"""Build what is installed on machines: our package and all it needs, installed and compiled, as one archive.
+"""Build a release archive that contains the package and its dependencies, installed and byte-compiled.
 
     python tools/release.py --target 3.11-x86_64 --out .build
 
-Prints one JSON object, by target: where the archive is, the release's name (a digest of what is in it), the commands it
-brings, and whether it was built anew. Nothing is built when neither the sources nor the list of requirements have
-changed. Only the standard library is used: it runs with whatever Python Ansible runs with.
+Prints a JSON object that maps each target to its archive path, release ID (a content hash), console scripts and whether
+it was rebuilt. The build is skipped if the sources and requirements are unchanged. This script uses only the standard
+library, so that it runs on Ansible's interpreter.
 """
 
 import argparse
@@ -35,24 +35,24 @@ SOURCES = (
 )
 INSTALL_LOCKED = ("install", "--require-hashes", "--only-binary=:all:", "--no-deps", "--no-compile", "--no-user")
 GLIBC = ("2_17", "2_24", "2_27", "2_28", "2_31", "2_34", "2_35", "2_36")
-"""Versions that wheels are built for, up to the one of Debian 12 and Ubuntu 24.04."""
+"""Accepted manylinux versions, all supported by Debian 12 and Ubuntu 24.04."""
 UNUSED = re.compile(r"site-packages/(.*/tests?|pygments/lexers|twisted/(conch|mail|names|spread|words))/")
-"""Not worth compiling: it is more than half of all lines, and no program of ours imports it."""
+"""Modules to skip when compiling. They are never imported, yet make up over half of the code."""
 SHEBANG = re.compile(r"\A#!.*\n('''exec' .*\n' '''\n)?")
-"""How pip names this machine's Python in a command. A path that is long, or has spaces, takes three lines."""
+"""The shebang that pip writes. It spans three lines if the interpreter path is long or has spaces."""
 MOMENT = 1_000_000_000
-"""The time of all files. A compiled file counts only if it names the time of its source."""
+"""The mtime of all files. Bytecode is valid only if it records the mtime of its source."""
 
 
 class BuildError(Exception):
-    """The release cannot be built. The text is a sentence for people."""
+    """The release could not be built."""
 
 
 def build(python: str, machine: str, out: Path, source: Path) -> dict[str, Any]:
-    """Build the release of the tree `source` for one kind of machine. `python` is like "3.11".
+    """Build `source` for a Python version, such as "3.11", and a CPU architecture.
 
     Raises:
-        BuildError: there is no such tree, or pip failed.
+        BuildError: `source` is not a source tree, or pip failed.
     """
     folder = out / f"cp{python.replace('.', '')}-{machine}"
     stamp_file = folder / "release.json"
@@ -109,7 +109,7 @@ def _digest(source: Path) -> str:
 
 
 def _install(python: str, machine: str, ours: Path, root: Path) -> None:
-    """Lay out the files as in a virtual environment of the machine, which may be of another kind than this one."""
+    """Install into a virtual environment layout for the target platform, which may differ from this one."""
     digits = python.replace(".", "")
     platforms = [f"manylinux_{version}_{machine}" for version in GLIBC] + [f"manylinux2014_{machine}"]
     packages = root / "lib" / f"python{python}" / "site-packages"
@@ -123,13 +123,14 @@ def _install(python: str, machine: str, ours: Path, root: Path) -> None:
         *("--requirement", REQUIREMENTS, wheel_url),
     )
     for command in (packages / "bin").rename(root / "bin").iterdir():
-        command.write_text(SHEBANG.sub("#!python\n", command.read_text()))  # install.sh names the machine's
-    for origin in packages.glob("*.dist-info/direct_url.json"):  # it names a folder of this machine
+        # install.sh substitutes the target's interpreter.
+        command.write_text(SHEBANG.sub("#!python\n", command.read_text()))
+    for origin in packages.glob("*.dist-info/direct_url.json"):  # This file contains a path on the build host.
         origin.unlink()
 
 
 def _name(root: Path) -> str:
-    """The same packages give the same name, wherever they were installed. What pip has written does not count."""
+    """Hash the installed packages, ignoring pip's metadata so that the ID is reproducible."""
     digest = hashlib.sha256()
     for file in sorted(root.glob("lib/**/*")):
         if file.is_file() and not (file.parent.suffix == ".dist-info" and file.name in ("RECORD", "REQUESTED")):
@@ -138,7 +139,7 @@ def _name(root: Path) -> str:
 
 
 def _compile(python: str, root: Path) -> None:
-    """Compile once for all machines, if they have this Python. Else each compiles the list that is written here."""
+    """Byte-compile if the Python versions match. Otherwise each host compiles the files in compile.txt."""
     sources = [str(path.relative_to(root)) for path in sorted(root.rglob("*.py")) if not UNUSED.search(str(path))]
     (root / "compile.txt").write_text("".join(f"{source}\n" for source in sources))
     for source in sources:
@@ -150,7 +151,6 @@ def _compile(python: str, root: Path) -> None:
 
 
 def _commands(wheel: Path) -> list[str]:
-    """The commands that our wheel brings."""
     with zipfile.ZipFile(wheel) as packed:
         (name,) = (name for name in packed.namelist() if name.endswith(".dist-info/entry_points.txt"))
         points = configparser.ConfigParser(delimiters=("=",))
@@ -185,7 +185,7 @@ def _pip(*words: str | Path, **environment: str) -> None:
 
 
 def main() -> int:
-    """Build, and print what was built."""
+    """Build each target and print the results as JSON."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument(
         "--target",

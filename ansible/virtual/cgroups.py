@@ -1,7 +1,7 @@
-"""A control group for each machine, on hosts whose first process is not systemd.
+"""Per-machine cgroups for hosts that do not run systemd.
 
-Without it nspawn would put the services of all machines into the same groups: a machine's systemd counts the processes
-of a group to know whether a service lives, and would count those of its neighbours.
+Without them, nspawn would put the services of all machines in the same cgroups. Each machine's systemd tracks a service
+by the processes in its cgroup, and would also count those of other machines.
 """
 
 import os
@@ -11,11 +11,11 @@ from pathlib import Path
 from virtual.plan import LabError, Machine
 
 BURIAL_S = 10.0
-"""Takes a few milliseconds."""
+"""Maximum wait for killed processes to leave a cgroup. It usually takes milliseconds."""
 
 
 def enter(machine: Machine) -> None:
-    """Move this process, and with it all its children to come, into the machine's own groups."""
+    """Move this process, and thus its future children, into the machine's cgroups."""
     for hierarchy in _hierarchies():
         group = hierarchy / machine.unit
         group.mkdir(exist_ok=True)
@@ -23,10 +23,10 @@ def enter(machine: Machine) -> None:
 
 
 def remove(machine: Machine) -> None:
-    """Remove the machine's groups. Its processes are dead, but the kernel may still be burying them.
+    """Remove the machine's cgroups, retrying while its killed processes exit.
 
     Raises:
-        LabError: a group is not empty and stays so.
+        LabError: A cgroup is still in use after the timeout.
     """
     deadline = time.monotonic() + BURIAL_S
     while groups := existing(machine):
@@ -41,12 +41,12 @@ def remove(machine: Machine) -> None:
 
 
 def existing(machine: Machine) -> list[Path]:
-    """The machine's groups that are there."""
+    """Return the machine's existing cgroups."""
     return [group for hierarchy in _hierarchies() if (group := hierarchy / machine.unit).is_dir()]
 
 
 def _hierarchies() -> list[Path]:
-    """Where systemd keeps its groups: the hierarchy of version 2, or the one named systemd of version 1, or both."""
+    """Return the mount points of the cgroup v2 hierarchy and the v1 `name=systemd` hierarchy."""
     found = []
     for line in Path("/proc/self/mountinfo").read_text().splitlines():
         fields, _, kind = line.partition(" - ")

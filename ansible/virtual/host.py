@@ -1,4 +1,4 @@
-"""The machine that the lab runs on: its commands, what it lacks, its mounts and processes."""
+"""Prerequisite checks, subprocesses, locking and mounts on the lab's host."""
 
 import fcntl
 import os
@@ -21,17 +21,17 @@ PACKAGES = {
     "mkfs.ext4": "e2fsprogs",
     "mount": "mount",
 }
-"""Commands that we call, and the Debian packages that bring them."""
+"""Required commands and the Debian packages that provide them."""
 
 DEBIAN_KEYRING = Path("/usr/share/keyrings/debian-archive-keyring.gpg")
 """The keys that sign the image's packages. Ubuntu neither installs nor trusts them by default."""
 
 
 def demand(*, root: bool = True) -> None:
-    """Check that we may and can.
+    """Check that this host can run the lab.
 
     Raises:
-        LabError: we are not root, this is no Linux, or packages are missing; it says which.
+        LabError: The host is not Linux, or privileges or packages are missing.
     """
     if sys.platform != "linux":
         raise LabError("the virtual lab needs Linux (namespaces, nspawn); on other systems use real machines")
@@ -69,25 +69,25 @@ def install_packages() -> None:
 
 
 def may_make_namespaces() -> bool:
-    """Whether the kernel lets us. Root of a container usually may not."""
+    """Return whether this process can create namespaces, which root in a container usually cannot."""
     return subprocess.run(["unshare", "--mount", "--net", "true"], capture_output=True, check=False).returncode == 0
 
 
 def find(command: str) -> str | None:
-    """Where a command is, also for users whose PATH leaves out the administrators' folders."""
+    """Return the path of a command, also searching sbin directories that PATH may omit."""
     return shutil.which(command, path=os.environ.get("PATH", "") + ":/usr/local/sbin:/usr/sbin:/sbin:/usr/bin:/bin")
 
 
 def has_systemd() -> bool:
-    """Whether this machine is run by systemd: then it, not we, hands out control groups."""
+    """Return whether the host runs systemd, which then manages the cgroups."""
     return Path("/run/systemd/system").is_dir()
 
 
 def run(*command: str | Path, text: str | None = None, check: bool = True) -> str:
-    """Run a command and return what it printed.
+    """Run a command and return its standard output.
 
     Raises:
-        LabError: it failed (with `check`), with its last words.
+        LabError: The command failed and `check` is true. The message includes the end of its output.
     """
     words = [str(word) for word in command]
     words[0] = find(words[0]) or words[0]
@@ -99,10 +99,10 @@ def run(*command: str | Path, text: str | None = None, check: bool = True) -> st
 
 
 def stream(command: Sequence[str | Path], log: Path) -> None:
-    """Run a long command with its output in a file.
+    """Run a command and append its output to `log`.
 
     Raises:
-        LabError: it failed.
+        LabError: The command failed.
     """
     words = [str(word) for word in command]
     words[0] = find(words[0]) or words[0]
@@ -115,10 +115,10 @@ def stream(command: Sequence[str | Path], log: Path) -> None:
 
 @contextmanager
 def exclusive() -> Iterator[None]:
-    """Only one `up` or `down` at a time.
+    """Hold the host-wide lock that serializes `up` and `down`.
 
     Raises:
-        LabError: another one is under way.
+        LabError: Another process holds the lock.
     """
     RUN.mkdir(mode=0o755, parents=True, exist_ok=True)
     with (RUN / "lock").open("w") as file:
@@ -130,7 +130,7 @@ def exclusive() -> Iterator[None]:
 
 
 def mounts_below(folder: Path) -> list[Path]:
-    """Mount points at or below a folder, the innermost first."""
+    """Return the mount points at or below a directory, deepest first."""
     found = []
     for line in Path("/proc/self/mountinfo").read_text().splitlines():
         point = Path(line.split()[4].encode().decode("unicode_escape"))
@@ -140,16 +140,16 @@ def mounts_below(folder: Path) -> list[Path]:
 
 
 def unmount_below(folder: Path) -> None:
-    """Unmount everything at or below a folder."""
+    """Unmount everything at or below a directory."""
     for point in mounts_below(folder):
         run("umount", "--lazy", point, check=False)
 
 
 def remove_tree(folder: Path) -> None:
-    """Remove a folder, after everything that is mounted in it.
+    """Unmount everything under a directory, then delete it.
 
     Raises:
-        LabError: something is still mounted: what is behind a mount is never deleted.
+        LabError: A mount remains. Nothing is deleted in that case.
     """
     unmount_below(folder)
     left = mounts_below(folder)

@@ -1,7 +1,7 @@
-"""The machine image: a bare Debian, made once with mmdebstrap and kept outside the repository.
+"""The base image: a minimal Debian system, built with mmdebstrap and cached outside the repository.
 
-It is what a person finds on a freshly installed server with ssh, and the playbooks do the rest. One thing is ours: its
-Python remembers what it has compiled of Ansible's modules (`COMPILE_ONCE`).
+It resembles a freshly installed server with SSH, and the playbooks install everything else. It adds a bytecode cache
+for Ansible modules (`SITECUSTOMIZE`).
 """
 
 import hashlib
@@ -35,10 +35,10 @@ PACKAGES = (
 )
 
 MERGED_USR = "/usr/share/mmdebstrap/hooks/merged-usr"
-"""With these steps /bin is /usr/bin, as the installer has it."""
+"""The mmdebstrap hooks that merge /bin into /usr/bin, as the Debian installer does."""
 
 MASKED = (
-    # Nobody sits at these consoles, and nothing may take apt's lock or the disk behind our back while we measure.
+    # The consoles are unused, and the timers would take the apt lock or cause disk I/O during measurements.
     "console-getty.service",
     "getty@.service",
     "apt-daily.timer",
@@ -74,14 +74,14 @@ def _compile_once(path, source):
 
 zipimport._compile_source = _compile_once
 """
-"""Debian's Python reads it at each start, as its `sitecustomize`."""
+"""The `sitecustomize` module that the image's Python runs at startup."""
 
 RECIPE = 5
-"""Raise it when the steps below change: the old image is then made anew."""
+"""Increment this when the build steps change, to invalidate cached images."""
 
 
 def image_path(suite: str = SUITE, mirror: str = MIRROR) -> Path:
-    """Where the image is or will be; another recipe gives another place."""
+    """Return the image's cache path, which includes a hash of its build inputs."""
     text = "\n".join([str(RECIPE), suite, mirror, *PACKAGES, *MASKED, COMPILE_ONCE])
     return CACHE / f"{suite}-{hashlib.sha256(text.encode()).hexdigest()[:12]}"
 
@@ -89,10 +89,10 @@ def image_path(suite: str = SUITE, mirror: str = MIRROR) -> Path:
 def ensure_image(
     say: Callable[[str], object], suite: str = SUITE, mirror: str = MIRROR, security_mirror: str = SECURITY_MIRROR
 ) -> Path:
-    """Return the image, making it if needed. An interrupted one is thrown away.
+    """Return the image path, building the image if needed. Incomplete builds are discarded.
 
     Raises:
-        LabError: mmdebstrap failed, usually because the mirror cannot be reached.
+        LabError: mmdebstrap failed, usually because the mirror is unreachable.
     """
     image = image_path(suite, mirror)
     if image.is_dir():
@@ -125,19 +125,19 @@ def _furnish(root: Path, suite: str, mirror: str, security_mirror: str) -> None:
         (folder / "sitecustomize.py").write_text(COMPILE_ONCE)
     for unit in MASKED:
         (root / "etc/systemd/system" / unit).symlink_to("/dev/null")
-    # Logs must outlive a power cut.
+    # Make the journal persistent, so that it survives power loss.
     (root / "var/log/journal").mkdir(exist_ok=True)
     run("chroot", root, "useradd", "--create-home", "--shell", "/bin/bash", LOGIN)
     sudoers = root / "etc/sudoers.d" / LOGIN
     sudoers.write_text(f"{LOGIN} ALL=(ALL) NOPASSWD: ALL\n")
     sudoers.chmod(0o440)
-    # These must differ from machine to machine: each makes its own.
+    # These files must be unique, so they are generated per machine.
     for name in ("etc/machine-id", "var/lib/dbus/machine-id", "etc/hostname"):
         (root / name).unlink(missing_ok=True)
     for path in (root / "etc/ssh").glob("ssh_host_*"):
         path.unlink()
     shutil.rmtree(root / "var/cache/apt/archives", ignore_errors=True)
-    os.utime(root / "var/lib/apt/lists", (0, 0))  # they are empty, which is not the newest state
+    os.utime(root / "var/lib/apt/lists", (0, 0))  # Mark the empty package lists as stale.
     (root / "var/cache/apt/archives/partial").mkdir(parents=True)
     run("chroot", root, "chown", "_apt:root", "/var/cache/apt/archives/partial")
     os.sync()

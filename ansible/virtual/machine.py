@@ -1,9 +1,9 @@
-"""One machine: its disks, its boot, its sudden death.
+"""The lifecycle of a lab machine: disks, boot and power loss.
 
-A machine is systemd-nspawn in a network namespace, watched by a small process of ours, the keeper, which starts it
-again when it reboots. `power_cut` takes the cable away and kills everything with SIGKILL: silence, as when the plug is
-pulled. What the machine had written but not synced survives in the host's memory, so this tests sudden silence, not
-lost writes (the simulator does that).
+A machine is a systemd-nspawn container in its own network namespace. A supervisor process restarts it on reboot.
+
+`power_cut` removes the network link and then kills every process, so peers receive no FIN or RST. Unsynced writes
+survive in the host's page cache; only the simulator tests lost writes.
 """
 
 import os
@@ -22,22 +22,21 @@ from virtual.host import find, has_systemd, remove_tree, run
 from virtual.plan import CACHE, LOGIN, LabError, Machine
 
 BOOT_S = 90.0
-"""A boot takes 5 to 10 s on an idle host."""
+"""Maximum wait for SSH. Booting takes 5 to 10 s on an idle host."""
 
 REBOOT_CODE = 133
-"""How systemd-nspawn ends when the machine inside wants to reboot."""
+"""The exit status with which systemd-nspawn reports a reboot request."""
 
 NSPAWN = Path("/run/systemd/nspawn")
-"""What nspawn keeps for its machines."""
 
 DEBS = "var/cache/apt/archives"
 
 
 def make_disks(machine: Machine, image: Path, data_mb: int, public_key: str) -> None:
-    """Make the root disk (a layer over the shared image) and the data disk, and give the machine its own name and keys.
+    """Create the root overlay and the data disk, and configure the machine's host name and keys.
 
     Raises:
-        LabError: a command failed.
+        LabError: A command failed.
     """
     machine.folder.mkdir(parents=True, exist_ok=True)
     if not machine.data_image.exists():
@@ -50,7 +49,7 @@ def make_disks(machine: Machine, image: Path, data_mb: int, public_key: str) -> 
 
 
 def mount_disks(machine: Machine, image: Path) -> None:
-    """Mount what is not mounted."""
+    """Mount the root and data file systems unless they are already mounted."""
     upper, work = machine.folder / "upper", machine.folder / "work"
     for folder in (upper, work, machine.root, machine.data):
         folder.mkdir(exist_ok=True)
@@ -58,19 +57,19 @@ def mount_disks(machine: Machine, image: Path) -> None:
         layers = f"lowerdir={image},upperdir={upper},workdir={work}"
         try:
             run("mount", "-t", "overlay", machine.unit, "-o", layers, machine.root)
-        except LabError:  # a kernel without overlayfs, or a file system that cannot be its upper layer
+        except LabError:  # The kernel lacks overlayfs, or the file system cannot be an upper layer.
             run("cp", "-a", "--reflink=auto", f"{image}/.", machine.root)
     if not machine.data.is_mount():
         run("mount", "-o", "loop", machine.data_image, machine.data)
 
 
 def is_on(machine: Machine) -> bool:
-    """Whether it is running."""
+    """Return whether the machine has a supervisor or any other process."""
     return keeper_pid(machine) is not None or bool(_processes_in(machine))
 
 
 def keeper_pid(machine: Machine) -> int | None:
-    """The process that keeps the machine, if it lives. A number that another process has got by now does not count."""
+    """Return the PID of the machine's supervisor, or None if it has exited or its PID was reused."""
     try:
         pid = int(machine.pid_file.read_text())
         command = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
@@ -80,13 +79,13 @@ def keeper_pid(machine: Machine) -> int | None:
 
 
 def boot(machine: Machine) -> None:
-    """Switch it on. Returns at once, see `wait_for_ssh`."""
+    """Start the machine without waiting for it to boot; see `wait_for_ssh`."""
     if is_on(machine):
         return
     if not machine.root.is_mount() and not (machine.root / "etc").is_dir():
         raise LabError(f"{machine.name} has no disks; type: paxoslab up")
     machine.lab.run.mkdir(parents=True, exist_ok=True)
-    for leftover in ("run", "tmp"):  # what a machine has there is gone after a power cut
+    for leftover in ("run", "tmp"):  # These directories do not survive power loss.
         _empty(machine.root / leftover)
     network.plug(machine)
     main = Path(__file__).resolve().parent.parent / "paxoslab"
@@ -102,11 +101,11 @@ def boot(machine: Machine) -> None:
     machine.pid_file.write_text(f"{keeper.pid}\n")
     deadline = time.monotonic() + 5
     while not is_on(machine) and keeper.poll() is None and time.monotonic() < deadline:
-        time.sleep(0.01)  # a process that has just begun has no command line yet
+        time.sleep(0.01)  # A new process briefly has an empty command line.
 
 
 def keep(machine: Machine) -> int:
-    """Run the machine until it is switched off; start it again when it reboots. The keeper's whole life."""
+    """Run the machine until it powers off, restarting it on reboot."""
     if not has_systemd():
         cgroups.enter(machine)
     while True:
@@ -117,14 +116,15 @@ def keep(machine: Machine) -> int:
 
 
 def power_cut(machine: Machine) -> None:
-    """Pull the plug: the machine falls silent at once, and every process of it is dead when this returns.
+    """Simulate power loss: disconnect the machine, kill its processes and wait for them to exit.
 
     Raises:
-        LabError: it survives.
+        LabError: A process survived SIGKILL.
     """
-    network.unplug(machine)  # first: the kernel would say goodbye for every socket of a dying process
+    network.unplug(machine)  # Disconnect first, or the kernel would send FIN or RST for each socket.
     keeper = keeper_pid(machine)
-    doomed = [] if keeper is None else [keeper]  # the keeper first: it must not take the death for a reboot
+    # Kill the supervisor first, so that it cannot restart the machine.
+    doomed = [] if keeper is None else [keeper]
     doomed += _nspawns(machine)
     for pid in [*doomed, *_processes_in(machine)]:
         _kill(pid)
@@ -138,7 +138,7 @@ def power_cut(machine: Machine) -> None:
 
 
 def discard(machine: Machine) -> None:
-    """Switch it off and throw its disks away. Debian packages that it has downloaded are kept for the next one."""
+    """Power off the machine and delete its disks, caching the Debian packages that it downloaded."""
     power_cut(machine)
     _collect_packages(machine)
     if machine.root.is_dir():
@@ -154,10 +154,10 @@ def discard(machine: Machine) -> None:
 
 
 def wait_for_ssh(machine: Machine, timeout_s: float = BOOT_S) -> None:
-    """Wait until sshd greets.
+    """Wait for the machine's SSH banner.
 
     Raises:
-        LabError: it does not, or the machine went off.
+        LabError: The machine stopped, or the wait timed out.
     """
     deadline = time.monotonic() + timeout_s
     while time.monotonic() < deadline:
@@ -177,7 +177,7 @@ def wait_for_ssh(machine: Machine, timeout_s: float = BOOT_S) -> None:
 
 
 def ssh_command(machine: Machine, *words: str) -> list[str]:
-    """How to log in."""
+    """Return the SSH command line that logs in to the machine and runs `args`."""
     lab = machine.lab
     options = ["-o", f"UserKnownHostsFile={lab.known_hosts}", "-o", "StrictHostKeyChecking=yes", "-o", "BatchMode=yes"]
     return ["ssh", "-i", str(lab.key), *options, f"{LOGIN}@{machine.address}", *words]
@@ -201,7 +201,7 @@ def _nspawn(machine: Machine) -> list[str]:
         "--console=read-only",
         "--boot",
     ]
-    if has_systemd():  # a host with systemd must be asked for a place in its control groups
+    if has_systemd():  # systemd owns the cgroup tree, so request a delegated scope.
         scope = ["systemd-run", "--quiet", "--scope", "--collect", "--property=Delegate=yes", f"--unit={machine.unit}"]
         return [*scope, *command]
     return command
@@ -229,7 +229,7 @@ def _personalise(machine: Machine, public_key: str) -> None:
 
 
 def _write_resolver(root: Path) -> None:
-    """The host's name servers. A stub on the host's loopback cannot be reached from a machine: take what it asks."""
+    """Copy the host's resolv.conf, replacing an unreachable loopback stub with its upstream servers."""
     behind = Path("/run/systemd/resolve/resolv.conf")
     text = Path("/etc/resolv.conf").read_text() if Path("/etc/resolv.conf").exists() else ""
     if "nameserver 127." in text and behind.exists():
@@ -240,13 +240,13 @@ def _write_resolver(root: Path) -> None:
 
 
 def host_key_line(machine: Machine) -> str:
-    """The machine's line in known_hosts."""
+    """Return the machine's known_hosts entry."""
     kind, key, *_ = (machine.root / "etc/ssh/ssh_host_ed25519_key.pub").read_text().split()
     return f"{machine.address} {kind} {key}\n"
 
 
 def _offer_packages(machine: Machine) -> None:
-    """Give the machine the packages that earlier ones have downloaded. apt checks them like its own downloads."""
+    """Copy cached packages into the machine. apt verifies them as it does its own downloads."""
     archives = machine.root / DEBS
     for package in (CACHE / "packages").glob("*.deb"):
         if not (archives / package.name).exists():
@@ -270,12 +270,12 @@ def _empty(folder: Path) -> None:
 
 
 def _nspawns(machine: Machine) -> list[int]:
-    """The processes of systemd-nspawn that run the machine: one, or none. Found also when its keeper has died."""
+    """Return the PIDs of the machine's systemd-nspawn processes, even if the supervisor has died."""
     found = []
     for entry in Path("/proc").glob("[0-9]*"):
         try:
             words = (entry / "cmdline").read_bytes().split(b"\0")
-        except OSError:  # it ended meanwhile
+        except OSError:  # The process has exited.
             continue
         if f"--machine={machine.unit}".encode() in words and words[0].endswith(b"systemd-nspawn"):
             found.append(int(entry.name))
@@ -288,6 +288,6 @@ def _kill(pid: int) -> None:
 
 
 def _processes_in(machine: Machine) -> list[int]:
-    """All processes of the machine: those in its network namespace. They outlive a nspawn that somebody has killed."""
+    """Return all PIDs in the machine's network namespace, including those orphaned by a killed nspawn."""
     text = run("ip", "netns", "pids", machine.netns, check=False)
     return [int(pid) for pid in text.split()]

@@ -1,4 +1,4 @@
-"""The command line `paxoslab`: make the virtual lab, break machines, remove every trace."""
+"""The `paxoslab` command: create, power-cycle and remove the virtual lab."""
 
 import argparse
 import os
@@ -16,7 +16,7 @@ from virtual.plan import DEFAULT_SUBNET, RUN, STATE, SUBNET_VARIABLE, Lab, LabEr
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Do what was asked. Returns 0, or 1 after a sentence on stderr."""
+    """Run a command and return the exit status."""
     options = _parser().parse_args(arguments)
     started = time.monotonic()
 
@@ -132,7 +132,7 @@ def _ensure_key(lab: Lab) -> str:
 
 
 def _give_to_caller(folder: Path) -> None:
-    """The person behind sudo runs ansible-playbook, and it must be able to read the key."""
+    """Transfer ownership to the user who invoked sudo, so that ansible-playbook can read the key."""
     uid, gid = int(os.environ.get("SUDO_UID", "0")), int(os.environ.get("SUDO_GID", "0"))
     for path in (folder, *folder.iterdir()):
         os.chown(path, uid, gid)
@@ -173,7 +173,7 @@ def _parser() -> argparse.ArgumentParser:
     boot.add_argument("--no-wait", dest="wait", action="store_false", help="do not wait for ssh")
     ssh = command("ssh", _ssh, "Log in, or run a command.", machine=True)
     ssh.add_argument("words", nargs=argparse.REMAINDER, metavar="COMMAND")
-    # Not for people, and not in the help: see machine.keep.
+    # Internal command, hidden from the help; see `machine.supervise`.
     keep = commands.add_parser("keep")
     keep.add_argument("subnet")
     keep.add_argument("machine")

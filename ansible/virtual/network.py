@@ -1,7 +1,6 @@
-"""The lab's network: one bridge, one namespace and cable per machine, and a way out for package downloads.
+"""The lab network: a bridge, a namespace and veth pair per machine, and NAT for package downloads.
 
-All of it consists of private addresses in namespaces of our own. Names come from the plan, so that everything can be
-removed without remembering what was made.
+All addresses are private. Names are derived from the subnet, so cleanup needs no saved list of resources.
 """
 
 import json
@@ -12,14 +11,14 @@ from virtual.plan import RUN, Lab, Machine
 
 FORWARDING = Path("/proc/sys/net/ipv4/ip_forward")
 FORWARDING_BEFORE = RUN / "ip_forward.before"
-"""What the host's setting was before the first lab. The last one to go sets it back."""
+"""The host's original `ip_forward` value, restored when the last lab is removed."""
 
 
 def make_network(lab: Lab) -> None:
-    """Make the bridge, and let machines out. Machines are plugged in when they boot.
+    """Create the bridge and enable NAT. Machines are attached when they boot.
 
     Raises:
-        LabError: a command failed.
+        LabError: A command failed.
     """
     if not _exists(lab.bridge):
         run("ip", "link", "add", lab.bridge, "address", _hardware(lab.gateway), "type", "bridge")
@@ -30,7 +29,7 @@ def make_network(lab: Lab) -> None:
 
 
 def remove_network(lab: Lab) -> None:
-    """Remove all of it, whatever is there."""
+    """Remove any namespaces, interfaces and firewall rules that belong to the lab."""
     for netns in list_namespaces(lab):
         run("ip", "netns", "delete", netns, check=False)
     for link in _links(lab):
@@ -40,20 +39,20 @@ def remove_network(lab: Lab) -> None:
 
 
 def restore_forwarding() -> None:
-    """Set the host's forwarding back to what it was before the first lab."""
+    """Restore the host's original IP forwarding setting."""
     if FORWARDING_BEFORE.exists():
         FORWARDING.write_text(FORWARDING_BEFORE.read_text())
         FORWARDING_BEFORE.unlink()
 
 
 def list_namespaces(lab: Lab) -> list[str]:
-    """The lab's network namespaces."""
+    """Return the lab's network namespaces."""
     names = [line.split()[0] for line in run("ip", "netns", "list", check=False).splitlines() if line.strip()]
     return [name for name in names if name.startswith(f"{lab.prefix}-")]
 
 
 def traces(lab: Lab) -> list[str]:
-    """What of the lab's network is there."""
+    """Describe the lab's existing network resources."""
     found = [f"namespace {name}" for name in list_namespaces(lab)] + [f"interface {name}" for name in _links(lab)]
     if lab.table in run("nft", "list", "tables", check=False).split():
         found.append(f"nftables table {lab.table}")
@@ -61,10 +60,10 @@ def traces(lab: Lab) -> list[str]:
 
 
 def plug(machine: Machine) -> None:
-    """A namespace whose only interface, host0, is plugged into the bridge.
+    """Create the machine's namespace and connect its host0 interface to the bridge.
 
     Raises:
-        LabError: a command failed.
+        LabError: A command failed.
     """
     lab, netns = machine.lab, machine.netns
     if netns in list_namespaces(lab):
@@ -94,12 +93,12 @@ def plug(machine: Machine) -> None:
 
 
 def unplug(machine: Machine) -> None:
-    """Take the cable away: from now on it is silent, whatever its dying processes still send."""
+    """Delete the machine's veth pair, so that no further packets leave it."""
     run("ip", "link", "delete", machine.cable, check=False)
 
 
 def forget(machine: Machine) -> None:
-    """Remove its namespace, and with it all that its kernel still knew of connections. Its processes are dead."""
+    """Delete the machine's namespace and its connection state. Its processes must have exited."""
     run("ip", "netns", "delete", machine.netns, check=False)
 
 
@@ -154,7 +153,7 @@ def _remove_iptables_rules(lab: Lab) -> None:
 
 
 def _hardware(address: str) -> str:
-    """The hardware address that belongs to an address, always the same: neighbours remember it."""
+    """Derive a stable MAC address from an IP address, so that ARP caches stay valid across reboots."""
     return "02:70:" + ":".join(f"{int(octet):02x}" for octet in address.split("."))
 
 

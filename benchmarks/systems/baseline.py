@@ -1,8 +1,9 @@
-"""A Twisted server that does nothing but answer: no node of ours can be faster. It reads and writes as nodes do.
+"""A Twisted server that sends canned replies, as an upper bound on node performance.
 
     python -m benchmarks.systems.baseline PORT
 
-It takes single requests of `benchmarks.systems.paxos_protocol`, and does not even decode them.
+It uses the same I/O layer as a node, and replies to unbatched requests from `benchmarks.systems.paxos_protocol` without
+decoding them.
 """
 
 import socket
@@ -33,11 +34,11 @@ from paxos_twisted_lab.local.ports import free_ports
 HOST: Final = "127.0.0.1"
 WELCOME: Final = frame(msgspec.msgpack.encode(ClientWelcome(PROTOCOL_VERSION, CLUSTER, NodeId(1), 0, 1, reads=True)))
 BEFORE_SEQ: Final = bytes([0, 0, 0, 9, 0x94, ANSWER, 0])
-"""A frame with [ANSWER, client 0, a seq of five bytes, result 0]."""
+"""The start of a reply frame: length, tag and client 0. A five-byte sequence number and the result follow."""
 
 
 class Answers(Protocol):
-    """Welcomes the first frame, and answers each further one."""
+    """A protocol that treats the first frame as a handshake and replies to each later frame."""
 
     is_welcomed = False
 
@@ -54,7 +55,7 @@ class Answers(Protocol):
 
 
 class Floor(DaemonSystem, WireSystem):
-    """One such process."""
+    """The baseline server, as a single-node system."""
 
     name = "floor"
     title = "Twisted, fixed answers"
@@ -98,7 +99,7 @@ class Floor(DaemonSystem, WireSystem):
 
 
 def serve(reactor: Any, port: int) -> None:
-    """Until the process is killed."""
+    """Serve until the process is killed."""
     sockets = Sockets(reactor, accepted=gathered(reactor, Turn(reactor)))
     sockets.listen(parse_address(f"{HOST}:{port}"), Factory.forProtocol(Answers))
     reactor.run()

@@ -1,4 +1,4 @@
-"""The processes of a program that is not ours, which die with us."""
+"""Management of third-party server processes, which exit together with the benchmark."""
 
 import shlex
 import subprocess
@@ -16,30 +16,30 @@ from paxos_twisted_lab.backend import ClusterError
 from paxos_twisted_lab.local.processes import GONE, Process, spawn
 
 GONE_S = 10.0
-"""A killed process takes a moment to let go of its memory."""
+"""Maximum time to wait for a killed process to exit."""
 POLL_S = 0.05
 LOG_LINES_SHOWN = 8
 
 PINNED = Path(sys.prefix) / "peers"
-"""Where `make bench` puts the versions that benchmarks/systems/pinned names, if it can build or fetch them."""
+"""Directory in which `make bench` installs the versions pinned in `benchmarks/systems/pinned`."""
 
 Value = TypeVar("Value")
 
 
 class Daemons:
-    """Processes by the number of their node. Started by the main thread, they end when it does."""
+    """Server processes by node ID. Start them from the main thread, because they die with their parent thread."""
 
     def __init__(self, logs: Path) -> None:
         self._logs = logs
         self._children: dict[int, tuple[subprocess.Popen[bytes], Process]] = {}
         self.command = ""
-        """Of the node that was started first, as one would type it."""
+        """The shell command line of the first node that was started."""
 
     def start(self, node: int, command: Sequence[str]) -> None:
         """Start a node.
 
         Raises:
-            ClusterError: there is no such program.
+            ClusterError: The process could not be spawned.
         """
         self.command = self.command or shlex.join(command)
         try:
@@ -49,19 +49,19 @@ class Daemons:
         self._children[node] = started
 
     def is_alive(self, node: int) -> bool:
-        """Whether the node's process is there."""
+        """Return whether the node's process exists."""
         return node in self._children and self._children[node][1].state != GONE
 
     def pids(self, besides: int | None = None) -> list[int]:
-        """Of those that live, without one node."""
+        """Return the process IDs of all running nodes except `exclude`."""
         return [self._children[node][1].pid for node in self._children if node != besides and self.is_alive(node)]
 
     def cpu_s(self, node: int) -> float:
-        """CPU time of a node that lives."""
+        """Return the cumulative CPU time of a running node."""
         return usage_of([self._children[node][1].pid]).cpu_s
 
     def kill(self, *nodes: int) -> None:
-        """kill -9, all at once; wait until they are gone."""
+        """Send SIGKILL to the nodes, and wait for them to exit."""
         ended = [self._children.pop(node) for node in nodes]
         for _, process in ended:
             process.send(SIGKILL)
@@ -70,15 +70,15 @@ class Daemons:
             child.wait(GONE_S)
 
     def stop(self) -> None:
-        """End all. Their data is thrown away with them, so nobody is asked politely."""
+        """Kill all nodes. Their data is discarded, so no graceful shutdown is needed."""
         self.kill(*self._children)
         self.command = ""
 
     def until(self, question: Callable[[], Value | None], trouble: str, seconds: float = READY_S) -> Value:
-        """Ask again and again, until the answer is not None.
+        """Poll `probe` until it returns a value other than None, and return that value.
 
         Raises:
-            ClusterError: it is None for too long, or a process has ended meanwhile.
+            ClusterError: The timeout expired, or a process exited.
         """
         deadline = time.monotonic() + seconds
         while True:
@@ -102,7 +102,7 @@ class Daemons:
 
 
 class DaemonSystem(System):
-    """A system whose nodes are such processes."""
+    """A system whose nodes are managed by `Daemons`."""
 
     def __init__(self, nodes: int = 3) -> None:
         super().__init__(nodes)
@@ -134,7 +134,7 @@ class DaemonSystem(System):
 
     @abstractmethod
     def _prepare(self) -> Iterable[int]:
-        """Choose ports, and write what the nodes need. Returns their numbers."""
+        """Allocate ports, write any configuration files, and return the node IDs."""
 
     @abstractmethod
     def _start(self, node: int) -> None:
@@ -142,9 +142,9 @@ class DaemonSystem(System):
 
     @abstractmethod
     def _wait_ready(self) -> None:
-        """Until all nodes serve."""
+        """Wait until all nodes are ready."""
 
 
 def place(ports: Mapping[int, int], node: int) -> str:
-    """host:port of a node."""
+    """Return the node's address as `host:port`."""
     return f"127.0.0.1:{ports[node]}"

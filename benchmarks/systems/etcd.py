@@ -1,4 +1,4 @@
-"""etcd: the pinned version, else Debian's `etcd-server`."""
+"""Adapter for etcd. It uses the pinned version if available, and otherwise the one on `PATH`."""
 
 import http.client
 import json
@@ -33,13 +33,13 @@ def _program() -> str | None:
 
 
 class Etcd(DaemonSystem, WireSystem):
-    """etcd with its defaults; clients speak gRPC to the leader."""
+    """An etcd cluster with default settings. Clients connect to the leader over gRPC."""
 
     name = "etcd"
     title = "etcd"
     scheme = "http"
     certificate: Path | None = None
-    """Of clients."""
+    """The client certificate, or None for plaintext."""
 
     @classmethod
     def missing(cls) -> str | None:
@@ -97,7 +97,7 @@ class Etcd(DaemonSystem, WireSystem):
         )
 
     def _health(self, node: int) -> bool | None:
-        """True, or None."""
+        """Return True if the node is healthy, otherwise None."""
         answer = self._ask(node, "GET", "/health")
         return True if answer is not None and answer.get("health") == "true" else None
 
@@ -126,7 +126,7 @@ class Etcd(DaemonSystem, WireSystem):
 
 
 class EtcdEncrypted(Etcd):
-    """The same with TLS, and certificates like ours."""
+    """An etcd cluster with mutual TLS, using the same kind of certificates as Paxos-Twisted."""
 
     name = "etcd-tls"
     title = "etcd (TLS)"

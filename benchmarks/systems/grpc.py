@@ -1,8 +1,8 @@
-"""The little of gRPC that etcd's Put and Range need: hand-made HTTP/2 frames with headers encoded once.
+"""A minimal gRPC client for etcd's Put and Range calls, built on raw HTTP/2 frames.
 
-The first requests of a connection teach the server their headers; from then on they are one byte each, as real clients
-do it. Answers are not decoded: gRPC sends a message only when the call succeeded, so a stream that ends without DATA
-is a failure. [RFC 9113; RFC 7541; PROTOCOL-HTTP2.md of gRPC]
+The first calls on a connection add their headers to the HPACK dynamic table. After that, each header takes one byte, as
+with real clients. Responses are not decoded: gRPC sends a message only if the call succeeded, so a stream that ends
+without DATA is a failure. [RFC 9113; RFC 7541; gRPC PROTOCOL-HTTP2.md]
 """
 
 import struct
@@ -17,37 +17,37 @@ DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6
 END_STREAM, END_HEADERS, ACK = 1, 4, 1
 HEADER_BYTES = 9
 STATUS_200, STATUS_500 = 0x88, 0x8E
-"""The first and the last `:status` that is one byte. [RFC 7541, appendix A]"""
+"""Encodings of the first and last `:status` entries in the HPACK static table. [RFC 7541, appendix A]"""
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 INITIAL_WINDOW = 65_535
 WINDOW_MAX = 2**31 - 1
 INITIAL_WINDOW_SIZE = 4
-"""The SETTINGS parameter."""
+"""Identifier of the SETTINGS_INITIAL_WINDOW_SIZE parameter."""
 FRAME_BYTES_MAX: Final = 16_384
-"""What a server takes in one frame, if it does not say otherwise. [RFC 9113, 6.5.2]"""
+"""The default maximum frame payload size. [RFC 9113, 6.5.2]"""
 OPEN_BYTES_MAX: Final = 3 * INITIAL_WINDOW // 4
-"""The server opens the connection's window again when a quarter of it is used."""
+"""Limit on request bytes in flight. The server replenishes the flow-control window once a quarter is used."""
 
 _HEADER = struct.Struct(">IBI")
-"""Length and type together, flags, stream."""
+"""Frame header layout: length and type packed into 32 bits, flags, stream ID."""
 _STREAM = struct.Struct(">I")
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
-    """One frame."""
+    """Encode an HTTP/2 frame."""
     return _HEADER.pack(len(payload) << 8 | kind, flags, stream) + payload
 
 
 def opening() -> bytes:
-    """What a client says first: answers may be as long as they like, we read them anyway."""
+    """Encode the connection preface, with the receive windows set to their maximum."""
     settings = struct.pack(">HI", INITIAL_WINDOW_SIZE, WINDOW_MAX)
     window = _STREAM.pack(WINDOW_MAX - INITIAL_WINDOW)
     return PREFACE + frame(SETTINGS, 0, 0, settings) + frame(WINDOW_UPDATE, 0, 0, window)
 
 
 def _text(value: str) -> bytes:
-    """A header's name or value, without Huffman coding. [RFC 7541, 5.2]"""
+    """Encode an HPACK string literal without Huffman coding. [RFC 7541, 5.2]"""
     data = value.encode("ascii")
     assert len(data) < 127, "longer ones take more than one byte of length"
     return bytes([len(data)]) + data
@@ -59,7 +59,7 @@ REMEMBERED = 0x40
 
 
 def first_headers(authority: str) -> bytes:
-    """POST to etcd's Put, and remember these fields for later. [RFC 7541, 6.1, 6.2.1 and appendix A]"""
+    """Encode the headers of the first Put, adding them to the dynamic table. [RFC 7541, 6.1, 6.2.1, appendix A]"""
     return b"".join(
         (
             b"\x83",  # :method POST
@@ -73,10 +73,10 @@ def first_headers(authority: str) -> bytes:
 
 
 RANGE_HEADERS = b"\x83\x86" + bytes([REMEMBERED | 4]) + _text(RANGE) + b"\xc1\xc0\xbf"
-"""The second call: another path to remember; the rest is known."""
+"""Headers of the second call, which adds the Range path to the dynamic table."""
 
 PUT_HEADERS, GET_HEADERS = b"\x83\x86\xc2\xc1\xc0\xbf", b"\x83\x86\xbe\xc1\xc0\xbf"
-"""All later calls: the newest entry of the dynamic table is number 62. [RFC 7541, 2.3.3]"""
+"""Fully indexed headers for all later calls. The newest dynamic table entry has index 62. [RFC 7541, 2.3.3]"""
 
 
 def _varint(value: int) -> bytes:
@@ -89,25 +89,25 @@ def _varint(value: int) -> bytes:
 
 
 def put_message(key: bytes, value: bytes) -> bytes:
-    """A PutRequest (field 1 is the key, 2 the value) behind gRPC's five bytes: not compressed, length."""
+    """Encode a PutRequest (field 1: key, field 2: value) as an uncompressed, length-prefixed gRPC message."""
     body = b"\x0a" + _varint(len(key)) + key + b"\x12" + _varint(len(value)) + value
     return b"\0" + _STREAM.pack(len(body)) + body
 
 
 def range_message(key: bytes) -> bytes:
-    """A RangeRequest for one key, which etcd answers linearizably."""
+    """Encode a linearizable RangeRequest for one key."""
     body = b"\x0a" + _varint(len(key)) + key
     return b"\0" + _STREAM.pack(len(body)) + body
 
 
 def call(headers: bytes, message: bytes) -> bytes:
-    """A call, for `write_calls`: the length of its headers, these, and the message."""
+    """Pack a request body for `write_calls`: header length, headers, message."""
     return bytes([len(headers)]) + headers + message
 
 
 @compiled
 def write_calls(out: Bytes, at: int, _: Bytes, bodies: Bytes, first: int, count: int, turn: int, __: int) -> int:
-    """The calls of streams 1, 3, 5, …: a HEADERS frame each, and a DATA frame, or more for long messages."""
+    """Write each call as a HEADERS frame and one or more DATA frames. Request n uses stream 2n + 1."""
     assert count * bodies.shape[1] <= OPEN_BYTES_MAX, "so many bytes at once need HTTP/2's flow control, not done here"
     for number in range(first, first + count):
         row = bodies[(number + turn) % len(bodies)]
@@ -130,8 +130,11 @@ def write_calls(out: Bytes, at: int, _: Bytes, bodies: Bytes, first: int, count:
 
 @compiled
 def take_answers(data: Bytes, end: int, numbers: Numbers, owed: Bytes, owing: int) -> tuple[int, int, int]:
-    """An answer is complete with its trailers. A call that failed has headers and no message: they end the stream, and
-    begin with `:status`, which trailers never have. [PROTOCOL-HTTP2.md of gRPC, Responses]"""
+    """Count a reply for each trailers frame, and queue acknowledgments for SETTINGS and PING.
+
+    A failed call ends its stream with a header block that starts with `:status`, which normal trailers never contain.
+    [gRPC PROTOCOL-HTTP2.md, Responses]
+    """
     at = answers = 0
     while end - at >= HEADER_BYTES:
         length, kind, flags = number_at(data, at) >> 8, int(data[at + 3]), int(data[at + 4])
@@ -156,25 +159,20 @@ def take_answers(data: Bytes, end: int, numbers: Numbers, owed: Bytes, owing: in
 
 
 class GrpcSession(Session):
-    """One HTTP/2 connection to etcd, on which every request is a stream."""
+    """An HTTP/2 connection to etcd, with one stream per request."""
 
     wire = Wire(write_calls, take_answers)
 
     def __init__(
         self, address: tuple[str, int], timeout_s: float, calls: Bytes, turn: int, certificate: Path | None = None
     ) -> None:
-        """Dial.
-
-        Args:
-            calls: `call` of the keys to go round.
-            turn: with which of them to begin.
-        """
+        """Connect and send the preface. Each row of `calls` must come from `pack_call`."""
         super().__init__(address, timeout_s, calls, turn, certificate)
         self.socket.sendall(opening())
         self._authority = f"{address[0]}:{address[1]}"
 
     def greet(self) -> None:
-        """HTTP/2 needs no waiting, but the first calls are to teach the headers."""
+        """Send one Put and one Range to populate the HPACK dynamic table."""
         timeout_s, calls = self.socket.gettimeout(), self.bodies
         for headers, message in (
             (first_headers(self._authority), put_message(b"greeting", b"")),

@@ -1,6 +1,6 @@
-"""The little of ZooKeeper's client protocol that reads and writes need: frames of integers and counted bytes.
+"""A minimal ZooKeeper client for reads and writes, using the Jute wire format.
 
-[zookeeper.jute and ZooDefs.java of ZooKeeper 3.9]
+[zookeeper.jute and ZooDefs.java in ZooKeeper 3.9]
 """
 
 import struct
@@ -14,54 +14,54 @@ CREATE, GET_DATA, SET_DATA, CLOSE = 1, 4, 5, -11
 """Request types. [ZooDefs.OpCode]"""
 
 NODE_EXISTS = -110
-"""[KeeperException.Code]"""
+"""Error code for creating a znode that already exists. [KeeperException.Code]"""
 
 SESSION_TIMEOUT_MS = 30_000
 
 _INT = struct.Struct(">i")
 _REPLY = struct.Struct(">iiqi")
-"""Length of the rest, xid, zxid, error."""
+"""Reply header layout: length, xid, zxid, error code."""
 
 
 def counted(data: bytes) -> bytes:
-    """A buffer or a string: its length, then it."""
+    """Encode a length-prefixed buffer or string."""
     return _INT.pack(len(data)) + data
 
 
 def framed(payload: bytes) -> bytes:
-    """A packet: the length of the rest, then the rest."""
+    """Encode a length-prefixed packet."""
     return _INT.pack(len(payload)) + payload
 
 
 def connect_request() -> bytes:
-    """Ask for a new session."""
+    """Encode a request for a new session."""
     return framed(struct.pack(">iqiq", 0, 0, SESSION_TIMEOUT_MS, 0) + counted(bytes(16)) + b"\0")
 
 
 def set_data_body(path: str, value: bytes) -> bytes:
-    """A write of any version of a node: what stands behind its xid."""
+    """Encode the part of an unconditional setData request that follows the xid."""
     return _INT.pack(SET_DATA) + counted(path.encode()) + counted(value) + _INT.pack(-1)
 
 
 def get_data_body(path: str) -> bytes:
-    """A read without a watch: what stands behind its xid."""
+    """Encode the part of a getData request that follows the xid. It sets no watch."""
     return _INT.pack(GET_DATA) + counted(path.encode()) + b"\0"
 
 
 def create_request(xid: int, path: str, value: bytes) -> bytes:
-    """Create a persistent node that everybody may do everything with."""
+    """Encode a request to create a persistent znode with an open ACL."""
     everybody = _INT.pack(1) + _INT.pack(31) + counted(b"world") + counted(b"anyone")
     body = counted(path.encode()) + counted(value) + everybody + _INT.pack(0)
     return framed(struct.pack(">ii", xid, CREATE) + body)
 
 
 def close_request(xid: int) -> bytes:
-    """End the session now, instead of letting it expire during the next measurement."""
+    """Encode a closeSession request, which keeps the session from expiring during the next measurement."""
     return framed(struct.pack(">ii", xid, CLOSE))
 
 
 def replies(data: bytes) -> Iterator[tuple[int, int, int]]:
-    """(xid, error, where the next one begins) of each complete reply in `data`."""
+    """Yield `(xid, error code, end offset)` for each complete reply in `data`."""
     start, end = 0, len(data)
     while end - start >= _REPLY.size:
         length, xid, _, error = _REPLY.unpack_from(data, start)
@@ -73,7 +73,7 @@ def replies(data: bytes) -> Iterator[tuple[int, int, int]]:
 
 @compiled
 def write_requests(out: Bytes, at: int, _: Bytes, bodies: Bytes, first: int, count: int, turn: int, __: int) -> int:
-    """Length of the rest, xid, body."""
+    """Write each request as its length, xid and body."""
     for number in range(first, first + count):
         row = bodies[(number + turn) % len(bodies)]
         put_number(out, at, 4 + number_at(row, 0))
@@ -84,7 +84,7 @@ def write_requests(out: Bytes, at: int, _: Bytes, bodies: Bytes, first: int, cou
 
 @compiled
 def take_replies(data: Bytes, end: int, numbers: Numbers, _: Bytes, owing: int) -> tuple[int, int, int]:
-    """Length of the rest, xid, zxid, error, record."""
+    """Parse replies, each of which consists of a length, xid, zxid, error code and record."""
     at = answers = 0
     while end - at >= 4 and at + 4 + number_at(data, at) <= end:
         if number_at(data, at + 16):
@@ -96,17 +96,12 @@ def take_replies(data: Bytes, end: int, numbers: Numbers, _: Bytes, owing: int) 
 
 
 class JuteSession(Session):
-    """One ZooKeeper session, for nodes that exist, one after the other."""
+    """A ZooKeeper session that cycles through existing znodes."""
 
     wire = Wire(write_requests, take_replies)
 
     def __init__(self, address: tuple[str, int], timeout_s: float, bodies: Bytes, turn: int) -> None:
-        """Dial.
-
-        Args:
-            bodies: `set_data_body` and `get_data_body` of the nodes to go round.
-            turn: with which of them to begin.
-        """
+        """Connect and request a session. `bodies` must come from `encode_set_data` or `encode_get_data`."""
         super().__init__(address, timeout_s, bodies, turn)
         self.socket.sendall(connect_request())
 
@@ -119,10 +114,11 @@ class JuteSession(Session):
             raise LoadError("ZooKeeper gives us no session")
 
     def create(self, paths: list[str], value: bytes) -> None:
-        """Make these nodes, unless they exist. Blocks.
+        """Create any of the znodes that do not exist, and wait for the replies.
 
         Raises:
-            LoadError, OSError: they cannot be made.
+            LoadError: ZooKeeper returned an error.
+            OSError: The connection failed.
         """
         self.socket.sendall(b"".join(create_request(i, path, value) for i, path in enumerate(paths)))
         done, data = 0, b""

@@ -1,4 +1,4 @@
-"""Paxos-Twisted itself: the bank, in the way an operator would start it."""
+"""Adapters for Paxos-Twisted clusters."""
 
 import itertools
 import platform
@@ -29,12 +29,12 @@ from paxos_twisted_lab.local.cluster import LocalCluster
 CLUSTER = "bench"
 
 FIRST_ACCOUNT = 1000
-"""The numbers from here on have one length."""
+"""The first account number. It is chosen so that all account numbers have the same encoded length."""
 
 
 @cache
 def transactions(load: Load) -> Bytes:
-    """What clients of the bank ask under this load."""
+    """Build the bank request bodies for a workload."""
     accounts = range(FIRST_ACCOUNT, FIRST_ACCOUNT + KEYS)
     if load.batch > 1:
         return ragged([series(itertools.islice(itertools.cycle(accounts), load.batch))])
@@ -48,16 +48,16 @@ def _operations(load: Load) -> Bytes:
 
 
 def bank_session(address: Address, timeout_s: float, cluster: str, turn: int) -> PaxosSession:
-    """Dial as a client of the bank who deposits 1 into one account after the other.
+    """Open a session that deposits 1 into each account in turn.
 
     Raises:
-        OSError: nobody is there.
+        OSError: The connection failed.
     """
     return PaxosSession(address, timeout_s, cluster, "bank", transactions(Load(1, 1)), turn)
 
 
 class Ours(WireSystem):
-    """Our nodes with the default profile: all metrics, all checks, every node applies."""
+    """A Paxos-Twisted bank cluster with the default profile, including all metrics and runtime checks."""
 
     name = "ours"
     title = "Paxos-Twisted"
@@ -66,7 +66,7 @@ class Ours(WireSystem):
     application = "bank"
     session: type[PaxosSession] = PaxosSession
     security = "clear"
-    """As those speak with whom we compare ourselves."""
+    """The `security` setting. Plaintext matches the defaults of the other systems."""
 
     def __init__(self, nodes: int = 3) -> None:
         super().__init__(nodes)
@@ -98,7 +98,7 @@ class Ours(WireSystem):
 
     @property
     def cluster(self) -> LocalCluster:
-        """The cluster that runs."""
+        """The running cluster."""
         assert self._cluster is not None, "start it first"
         return self._cluster
 
@@ -139,12 +139,12 @@ class Ours(WireSystem):
         return kind(address, timeout_s, CLUSTER, self.application, requests, first, certificate)
 
     def requests(self, load: Load) -> Bytes:
-        """What clients ask, for `PaxosSession`."""
+        """Build the request bodies for a workload."""
         return transactions(load)
 
 
 class OursEncrypted(Ours):
-    """As people use it who change nothing."""
+    """A Paxos-Twisted cluster with mutual TLS, which is the default configuration."""
 
     name = "ours-tls"
     title = "Paxos-Twisted (TLS)"
@@ -155,7 +155,7 @@ class OursEncrypted(Ours):
 
 
 class OursKv(Ours):
-    """The same nodes with the key-value store."""
+    """A Paxos-Twisted cluster that runs the key-value store."""
 
     name = "ours-kv"
     title = "Paxos-Twisted (kv)"
@@ -171,7 +171,7 @@ class OursKv(Ours):
 
 
 class OursOld(Ours):
-    """The same nodes; reads may be old, as ZooKeeper's are."""
+    """A Paxos-Twisted cluster whose clients accept stale reads, as ZooKeeper's do."""
 
     name = "ours-old"
     title = "Paxos-Twisted (old reads)"

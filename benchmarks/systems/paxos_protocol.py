@@ -1,7 +1,7 @@
-"""Paxos-Twisted's own client protocol, as `docs/wire.md` describes it: frames of msgpack.
+"""A minimal client for the Paxos-Twisted wire protocol (MessagePack frames). See `docs/wire.md`.
 
-A request is a Command (or a Series) whose numbers all have their full width, so that all requests have one length.
-Several at once share a frame (Bundle), as our client library sends them.
+Request headers use full-width integers, so they have a fixed length. Requests that are sent together share a frame, as
+they do in the client library.
 """
 
 import secrets
@@ -23,12 +23,12 @@ from paxos_twisted.protocol.frames import frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, ClientWelcome, Rejected
 
 COMMAND, ANSWER, SERIES, ANSWERS, BUNDLE, ANSWER_BUNDLE, READS = 1, 2, 11, 12, 13, 14, 15
-"""Tags of messages."""
+"""Message tags."""
 UINT8, UINT32, UINT64, INT64, STR8, BIN8, BIN16, ARRAY16 = 0xCC, 0xCE, 0xCF, 0xD3, 0xD9, 0xC4, 0xC5, 0xDC
-"""First bytes of msgpack values whose size does not stand in that byte."""
+"""MessagePack format markers."""
 
 HEAD_BYTES = 20
-"""Of a session's head, those that commands begin with. The last one is for its reads."""
+"""Length of the command prefix in a session's header. The byte after it is the staleness bound for reads."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _greeting = msgspec.msgpack.Decoder(ClientWelcome | Rejected)
@@ -36,27 +36,27 @@ _reply = msgspec.msgpack.Decoder(Reply | ProtocolError)
 
 
 def deposits(accounts: Iterable[int]) -> list[bytes]:
-    """Operations of the bank: 1 into each account."""
+    """Encode a deposit of 1 for each account."""
     return [_encode(BankOp(DEPOSIT, account, 1)) for account in accounts]
 
 
 def puts(keys: Iterable[str], value: bytes) -> list[bytes]:
-    """Operations of the key-value store."""
+    """Encode a put for each key."""
     return [_encode(Put(key, value)) for key in keys]
 
 
 def gets(keys: Iterable[str]) -> list[bytes]:
-    """The reads of the same keys."""
+    """Encode a get for each key."""
     return [_encode(Get(key)) for key in keys]
 
 
 def balances(accounts: Iterable[int]) -> list[bytes]:
-    """The reads of the bank."""
+    """Encode a balance query for each account."""
     return [_encode(BankOp(BALANCE, account)) for account in accounts]
 
 
 def series(accounts: Iterable[int]) -> bytes:
-    """The same as the end of one request."""
+    """Encode one batch that deposits 1 into each account."""
     return _encode(BankSeries.of([BankOp(DEPOSIT, account, 1) for account in accounts]))
 
 
@@ -64,8 +64,10 @@ def series(accounts: Iterable[int]) -> bytes:
 def write_requests(
     out: Bytes, at: int, head: Bytes, bodies: Bytes, first: int, count: int, turn: int, outstanding: int
 ) -> int:
-    """Writes as commands, [tag, client, birth, seq, ack, operation], and reads as [client, seq, operation]. Several of
-    a kind share a frame."""
+    """Write one frame for the writes and one for the reads.
+
+    A write is encoded as `[tag, client, session start slot, seq, ack, op]` and a read as `[client, seq, op]`.
+    """
     reads = 0
     for number in range(first, first + count):
         reads += is_read(bodies[(number + turn) % len(bodies)])
@@ -96,7 +98,7 @@ def write_requests(
             at += 5
             if not are_reads:
                 out[at] = UINT32
-                # Answers come in the order of requests, nearly: all below the oldest one outstanding are answered.
+                # Replies arrive almost in order, so acknowledge everything before the window of in-flight requests.
                 put_number(out, at + 1, max(1, number + 2 - outstanding))
                 at += 5
             at = put_row(out, at, body)
@@ -106,13 +108,13 @@ def write_requests(
 
 @compiled
 def is_read(body: Bytes) -> bool:
-    """Of the operations above, in a row of `ragged`: a balance has kind 0, a get tag 0."""
+    """Return whether a `pack_ragged` row is a read. Both balance queries and gets start with a 0 element."""
     return bool(body[5] == 0)
 
 
 @compiled
 def take_replies(data: Bytes, end: int, numbers: Numbers, _: Bytes, owing: int) -> tuple[int, int, int]:
-    """Frames with [tag, client, seq, result], or with a bundle of such."""
+    """Parse frames that contain one `[tag, client, seq, result]` reply or a batch of them."""
     at = answers = 0
     while end - at >= 4 and at + 4 + number_at(data, at) <= end:
         place, count = at + 4, 1
@@ -136,7 +138,7 @@ def take_replies(data: Bytes, end: int, numbers: Numbers, _: Bytes, owing: int) 
 
 @compiled
 def uint_at(data: Bytes, at: int) -> int:
-    """A msgpack number that is not negative."""
+    """Decode a MessagePack unsigned integer."""
     head = int(data[at])
     if head < UINT8:
         return head
@@ -148,15 +150,15 @@ def uint_at(data: Bytes, at: int) -> int:
 
 @compiled
 def behind(data: Bytes, at: int) -> int:
-    """Where the msgpack value ends that begins at `at`: of those that results are made of."""
+    """Return the end offset of the MessagePack value at `offset`. Only types used in results are supported."""
     values = 1
     while values:
         values -= 1
         head = int(data[at])
         at += 1
-        if 0x90 <= head < 0xA0:  # a short array
+        if 0x90 <= head < 0xA0:  # fixarray
             values += head & 15
-        elif 0xA0 <= head < 0xC0:  # a short string
+        elif 0xA0 <= head < 0xC0:  # fixstr
             at += head & 31
         elif UINT8 <= head <= UINT64:
             at += 1 << (head - UINT8)
@@ -178,7 +180,7 @@ class PaxosSession(Session):
     wire = Wire(write_requests, take_replies)
     tag = COMMAND
     age = 0
-    """How old answers to reads may be, as a byte of msgpack."""
+    """The staleness bound for reads, as a one-byte MessagePack integer."""
 
     def __init__(
         self,
@@ -190,14 +192,9 @@ class PaxosSession(Session):
         turn: int,
         certificate: Path | None = None,
     ) -> None:
-        """Dial.
-
-        Args:
-            bodies: `deposits`, `puts`, or `series` of such.
-            turn: with which of them to begin.
-        """
+        """Connect and send the handshake. `bodies` must come from this module's `encode_*` functions."""
         super().__init__(address, timeout_s, bodies, turn, certificate)
-        self._client = ClientId(secrets.randbits(62))  # unique for ever
+        self._client = ClientId(secrets.randbits(62))  # Client IDs must never be reused.
         self.socket.sendall(frame(_encode(ClientHello(PROTOCOL_VERSION, cluster, application, self._client))))
 
     def greet(self) -> None:
@@ -209,7 +206,7 @@ class PaxosSession(Session):
         if isinstance(greeting, Rejected):
             raise LoadError(f"the node rejects the handshake: {greeting.text}")
         self.head = struct.pack(">BBBQBqB", 0x96, self.tag, UINT64, self._client, INT64, greeting.applied, self.age)
-        self.rest = data[4 + length :]  # a redirect, when it does not lead
+        self.rest = data[4 + length :]  # A follower sends a redirect right after the handshake.
 
     def refusal(self, data: bytes) -> LoadError:
         (length,) = struct.unpack_from(">I", data)
@@ -220,13 +217,13 @@ class PaxosSession(Session):
 
 
 class OldSession(PaxosSession):
-    """The same, content with reads of any age."""
+    """A session that accepts arbitrarily stale reads."""
 
     age = 0xFF
 
 
 class SeriesSession(PaxosSession):
-    """The same with batches: each request is a Series. To be used with one outstanding."""
+    """A session whose requests are operation batches. Use it with one request in flight."""
 
     tag = SERIES
     answers_bytes_max = 2**19

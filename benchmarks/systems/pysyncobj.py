@@ -1,4 +1,4 @@
-"""PySyncObj: PyPI's `pysyncobj`, a Raft library that lives inside the program that uses it."""
+"""Adapter for PySyncObj, an embedded Raft library."""
 
 import importlib.metadata
 import importlib.util
@@ -21,13 +21,13 @@ from paxos_twisted_lab.local.ports import free_ports
 
 PATIENCE_S = 30.0
 APART = 0
-"""Number of the client's node that has no vote."""
+"""ID of the non-voting node that acts as the client."""
 
 
 class PySyncObjSynced(DaemonSystem):
-    """A replicated dictionary; the journal is synced before it is spoken of, as in the other systems."""
+    """A replicated dictionary whose journal is fsynced before acknowledgment, as in the other systems."""
 
-    has_reads = False  # its clients read what the node at hand holds, without asking anybody
+    has_reads = False  # Reads access the local replica directly and send no request.
     name = "pysyncobj"
     title = "PySyncObj (synced)"
     durability: ClassVar[str] = "synced"
@@ -114,7 +114,7 @@ class PySyncObjSynced(DaemonSystem):
         return max(gap_s(moments, died_at, ended_at) for moments in report.moments)
 
     def _agreed_leader(self) -> int | None:
-        """The node that all living nodes call leader."""
+        """Return the leader if all running nodes agree on one, otherwise None."""
         said: set[str | None] = set()
         for node in self._controls:
             if self._daemons.is_alive(node):
@@ -135,7 +135,7 @@ class PySyncObjSynced(DaemonSystem):
 
 
 class _Report(msgspec.Struct):
-    """`pysyncobj_node.Report`, which can only be imported where PySyncObj is."""
+    """A copy of `pysyncobj_node.Report`, which cannot be imported unless PySyncObj is installed."""
 
     leader: str | None
     seconds: float
@@ -153,7 +153,7 @@ def _read(connection: socket.socket) -> _Report:
 
 
 class PySyncObjMemory(PySyncObjSynced):
-    """Without a journal."""
+    """PySyncObj without a journal."""
 
     name = "pysyncobj-memory"
     title = "PySyncObj (memory)"

@@ -1,12 +1,10 @@
-"""One PySyncObj node: `python -m benchmarks.systems.pysyncobj_node DURABILITY DIRECTORY CONTROL SELF OTHER…`.
+"""A PySyncObj node: `python -m benchmarks.systems.pysyncobj_node DURABILITY DIRECTORY CONTROL SELF OTHER…`.
 
-DURABILITY:
-    memory   no journal: what PySyncObj does when no file is named.
-    synced   its journal file, synced before anything is said that speaks for it, as in the other systems.
+DURABILITY is `memory` (no journal, the PySyncObj default) or `synced` (a journal file that is fsynced before any
+message that depends on it, as in the other systems).
 
-PySyncObj's Python API is the only protocol it has: a process that writes is a node itself (SELF `-`: one without a
-vote). So the closed loops run inside a node: orders come in on the local port CONTROL, JSON, one a line, and so go
-the reports out.
+PySyncObj has no client protocol, so a writer must itself be a node; pass `-` as SELF for a non-voting one. The load
+loops therefore run inside the node, which exchanges requests and reports as JSON lines on the local port CONTROL.
 """
 
 import select
@@ -26,51 +24,51 @@ MEMORY, SYNCED = "memory", "synced"
 NO_VOTE = "-"
 
 PERIOD_S = 0.005
-"""Between two messages to the others. PySyncObj's default, 0.1 s, makes every command wait that long."""
+"""Interval between AppendEntries messages. The default of 0.1 s adds that much latency to every command."""
 TICK_S = 0.005
-"""How long a node waits for something to happen before it looks at its clock."""
+"""Maximum time for which one tick blocks on I/O."""
 PATIENCE_S = 30.0
 
 SPEAKING = frozenset({"append_entries", "next_node_idx"})
-"""Messages that say "this is in my journal": the leader's (its own vote counts at once) and the follower's."""
+"""Message types that imply that the sender's journal is durable. The leader counts its own vote on sending."""
 
 
 class Order(msgspec.Struct):
-    """What to do."""
+    """A request received on the control port."""
 
     kind: str
-    """leader, load or outage."""
+    """One of "leader", "load" or "outage"."""
     loops: int = 1
     keys: int = 1
-    """load: over which the commands go round; outage: each loop has its own."""
+    """Number of keys that a load cycles through. In an outage test, each loop uses its own key."""
     value_bytes: int = 16
     seconds: float = 0.0
-    """load: how long; outage: how long at most."""
+    """Duration of a load, or the timeout of an outage test."""
     after: int = 0
-    """outage: successes of each loop after the mark that end it. The mark is one byte, sent when the leader dies."""
+    """Successes per loop that end an outage test, counted from the byte that signals the leader's crash."""
 
 
 class Report(msgspec.Struct):
-    """What came out."""
+    """The reply to a control request."""
 
     leader: str | None = None
-    """host:port."""
+    """The leader's address as `host:port`."""
     seconds: float = 0.0
     rtts_s: list[float] = []
     moments: list[list[float]] = []
-    """outage: of each loop, when it was served, by time.perf_counter, which all processes of a machine share."""
+    """Reply times of each loop in an outage test, from `time.perf_counter`, which is consistent across processes."""
     trouble: str | None = None
 
 
 class _Sync:
-    """A transport that syncs what has been added to the journal before it speaks for it."""
+    """Hooks that fsync the journal before the transport sends a message that depends on it."""
 
     def __init__(self) -> None:
         self.journal: Any = None
         self.is_behind = False
 
     def transport(self, sync_obj: Any, self_node: Any, others: Any) -> Any:
-        """Given to PySyncObj as the class of its transport."""
+        """Create the wrapped transport. This method is passed to PySyncObj as `transportClass`."""
         made = TCPTransport(sync_obj, self_node, others)
         send = made.send
 
@@ -84,7 +82,7 @@ class _Sync:
         return made
 
     def watch(self, journal: Any) -> None:
-        """Note every record that is added from now on."""
+        """Wrap the journal so that each append marks it as dirty."""
         self.journal = journal
         add = journal.add
 
@@ -96,12 +94,12 @@ class _Sync:
 
 
 class Node:
-    """A node, and the loops that run in it."""
+    """A PySyncObj node with an embedded load generator."""
 
     def __init__(self, durability: str, directory: str, own: str, others: list[str]) -> None:
         more: dict[str, Any] = {} if durability == MEMORY else {"journalFile": str(Path(directory) / "journal")}
         if own != NO_VOTE:
-            more["bindAddress"] = own  # the default is every address of the machine
+            more["bindAddress"] = own  # The default is to bind to all interfaces.
         conf = SyncObjConf(autoTick=False, appendEntriesPeriod=PERIOD_S, connectionRetryTime=0.1, **more)
         self.values = ReplDict()
         sync = _Sync()
@@ -109,10 +107,10 @@ class Node:
         name = None if own == NO_VOTE else own
         self.node: Any = SyncObj(name, others, conf, [self.values], transportClass=transport)
         if durability == SYNCED:
-            sync.watch(self.node._SyncObj__raftLog)  # there is no public way to the journal
+            sync.watch(self.node._SyncObj__raftLog)  # The journal has no public accessor.
 
     def serve(self, control: socket.socket) -> None:
-        """Tick until killed, and take orders."""
+        """Run the event loop and handle control requests until the process is killed."""
         waiting = False
 
         def note(descriptor: int, event: int) -> None:
@@ -128,7 +126,7 @@ class Node:
                     self._obey(connection, file)
 
     def _obey(self, connection: socket.socket, file: Any) -> None:
-        """One connection brings one order."""
+        """Handle the single request on a control connection."""
         order = msgspec.json.decode(file.readline(), type=Order)
         if order.kind == "leader":
             leader = self.node._getLeader()
@@ -140,7 +138,7 @@ class Node:
         file.write(msgspec.json.encode(report) + b"\n")
 
     def _load(self, order: Order) -> Report:
-        """A closed loop of `order.loops` commands in flight."""
+        """Run a closed loop with `request.loops` commands in flight."""
         value, rtts, errors = "v" * order.value_bytes, list[float](), list[int]()
         open_requests = key = 0
 
@@ -177,7 +175,7 @@ class Node:
         return Report(seconds=seconds, rtts_s=rtts)
 
     def _outage(self, order: Order, connection: socket.socket) -> Report:
-        """Loops that begin again at once when they are refused, until all are served again after the mark."""
+        """Run loops that retry immediately, until all of them have recovered from the leader's crash."""
         moments: list[list[float]] = [[] for _ in range(order.loops)]
 
         def submit(loop: int) -> None:
@@ -207,7 +205,7 @@ class Node:
 
 
 def main() -> None:
-    """Run until killed."""
+    """Run the node until it is killed."""
     durability, directory, port, own, *others = sys.argv[1:]
     with socket.create_server(("127.0.0.1", int(port))) as control:
         Node(durability, directory, own, others).serve(control)

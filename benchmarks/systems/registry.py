@@ -1,4 +1,4 @@
-"""All systems, by name."""
+"""Registry of the systems under test, by command-line name."""
 
 from benchmarks.systems.baseline import Floor
 from benchmarks.systems.etcd import Etcd, EtcdEncrypted

@@ -1,4 +1,4 @@
-"""ZooKeeper: the pinned version, else Debian's `zookeeper`."""
+"""Adapter for ZooKeeper. It uses the pinned version if available, and otherwise the Debian package."""
 
 import shutil
 import socket
@@ -18,7 +18,7 @@ from paxos_twisted_lab.local.ports import free_ports
 
 JAR = Path("/usr/share/java/zookeeper.jar")
 LOGGING = Path("/etc/zookeeper/conf_example")
-"""Debian's log4j.properties: the log goes to a file, as in its service."""
+"""Directory that contains Debian's `log4j.properties`, which logs to a file as the packaged service does."""
 
 PATHS = [f"/k{i:04d}" for i in range(KEYS)]
 
@@ -36,11 +36,11 @@ def _class_path() -> str | None:
 
 
 class ZooKeeper(DaemonSystem, WireSystem):
-    """ZooKeeper as Debian starts it; clients speak its own protocol to the leader."""
+    """A ZooKeeper ensemble with Debian's settings. Clients connect to the leader using the native protocol."""
 
     name = "zookeeper"
     title = "ZooKeeper"
-    warm_up_s = 8.0  # until the JVM has compiled what is hot
+    warm_up_s = 8.0  # Give the JIT time to compile the hot paths.
 
     @classmethod
     def missing(cls) -> str | None:
@@ -124,7 +124,7 @@ class ZooKeeper(DaemonSystem, WireSystem):
         return JuteSession(address, timeout_s, _requests(load._replace(connections=1, outstanding=1)), first)
 
     def _mode(self, node: int) -> str | None:
-        """leader or follower; None: it does not serve."""
+        """Return "leader" or "follower", or None if the node is not ready."""
         try:
             with socket.create_connection(("127.0.0.1", self._ports[node]), timeout=5) as connection:
                 connection.sendall(b"srvr")

@@ -1,4 +1,4 @@
-"""The client library and the programs people type. Knows the wire and nothing of the engines."""
+"""The client library and command-line clients. Call `connect` to create a client."""
 
 from paxos_twisted_client.exceptions import Refused, Unknown
 from paxos_twisted_client.factory import connect

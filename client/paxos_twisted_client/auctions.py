@@ -1,4 +1,4 @@
-"""The auctions for programs."""
+"""Client for the auction application."""
 
 from collections.abc import AsyncIterator
 from typing import cast
@@ -25,31 +25,84 @@ from paxos_twisted_client.subscriptions import follow
 
 
 class Auctions(Client[Way]):
-    """Whoever opens and closes auctions needs the right `auctioneer`."""
+    """A client for auctions. Starting or closing an auction requires the `auctioneer` permission."""
 
     @call
     async def bid(self, name: str, bidder: str, amount: int) -> None:
-        """Make the highest bid, or refuse: low, over, unknown, amount."""
+        """Place a bid, which must exceed the highest bid so far.
+
+        Args:
+            name: The auction.
+            bidder: The name to bid under.
+            amount: The bid, in the smallest currency unit.
+
+        Raises:
+            RejectedError: The bid is too low (reason "low") or out of range ("amount"), or the auction is closed
+                ("over") or does not exist ("unknown").
+            OutcomeUnknownError: No reply arrived in time. The bid may still take effect.
+        """
         await self._ask(Bid(name, bidder, amount))
 
     @call
     async def status(self, name: str, bidder: str = "") -> AuctionStatus:
-        """How the auction stands, and whether `bidder` leads or has won."""
+        """Get the status of an auction.
+
+        Args:
+            name: The auction.
+            bidder: The bidder that the result's `is_yours` field refers to.
+
+        Returns:
+            The status, including the highest bid and the time remaining.
+
+        Raises:
+            RejectedError: The auction does not exist (reason "unknown").
+            OutcomeUnknownError: No reply arrived in time. The query is safe to retry.
+        """
         return cast(AuctionStatus, await self._ask(Status(name, bidder)))
 
     @call
     async def start(self, name: str, duration_s: float = 0) -> AuctionStatus:
-        """Open an auction; 0: until somebody closes it."""
+        """Start an auction, or restart a closed one.
+
+        Args:
+            name: The auction.
+            duration: The number of seconds until the auction closes, or 0 for no deadline.
+
+        Returns:
+            The status of the new auction.
+
+        Raises:
+            RejectedError: The auction is already open (reason "open"), or its name is invalid ("name").
+            OutcomeUnknownError: No reply arrived in time. The auction may still start.
+        """
         return cast(AuctionStatus, await self._ask(Start(name, round(duration_s * 1000))))
 
     @call
     async def close(self, name: str) -> AuctionStatus:
-        """End an auction now. Returns who has won."""
+        """Close an auction immediately. This has no effect on a closed auction.
+
+        Args:
+            name: The auction.
+
+        Returns:
+            The final status, whose `bidder` is the winner.
+
+        Raises:
+            RejectedError: The auction does not exist (reason "unknown").
+            OutcomeUnknownError: No reply arrived in time. The auction may still be closed.
+        """
         return cast(AuctionStatus, await self._ask(Close(name)))
 
     @stream
     async def auctions(self) -> AsyncIterator[AuctionStatus]:
-        """All auctions, by name."""
+        """Iterate over all auctions in name order, fetching one page at a time.
+
+        Yields:
+            The status of each auction.
+
+        Raises:
+            UnavailableError: No reply arrived in time.
+        """
         after, is_all = "", False
         while not is_all:
             page: AuctionList = await self._ask(ListAuctions(after))
@@ -60,7 +113,18 @@ class Auctions(Client[Way]):
 
     @stream
     async def follow(self, name: str, start: int = -10) -> AsyncIterator[tuple[int, AuctionEvent]]:
-        """What happens in an auction, each event with its position, without end: it may be opened again."""
+        """Stream an auction's events. The stream never ends, because a closed auction can be restarted.
+
+        Args:
+            name: The auction.
+            start: The position of the first event. Negative values count from the end.
+
+        Yields:
+            (position, event) pairs, in order.
+
+        Raises:
+            ValueError: This client is already subscribed to the auction.
+        """
         async for position, event in follow(self._asking.pool, name, start):
             yield position, event
 

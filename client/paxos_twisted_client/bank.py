@@ -1,4 +1,4 @@
-"""The bank for programs."""
+"""Client for the bank application."""
 
 from typing import cast
 
@@ -10,26 +10,73 @@ from paxos_twisted_client.runners import Way, call
 
 
 class Bank(Client[Way]):
-    """Accounts are numbers, and so are amounts. Each call returns the balance of `account` after it."""
+    """A client for the bank. Amounts are integers in the smallest currency unit."""
 
     @call
     async def balance(self, account: int) -> int:
-        """What the account holds."""
+        """Get the balance of an account.
+
+        Args:
+            account: The account number.
+
+        Returns:
+            The balance, which is 0 for an unused account.
+
+        Raises:
+            UnavailableError: No reply arrived in time.
+        """
         return await self._balance(BankOp(BALANCE, account))
 
     @call
     async def deposit(self, account: int, amount: int) -> int | None:
-        """Pay in. Everybody may, but only the owners of the account are told its balance."""
+        """Deposit money. Any user may deposit into any account.
+
+        Args:
+            account: The account number.
+            amount: The non-negative amount to add.
+
+        Returns:
+            The new balance, or None if the user does not own the account.
+
+        Raises:
+            RejectedError: The amount is out of range (reason "amount"), or the balance would be too large ("full").
+            OutcomeUnknownError: No reply arrived in time. The deposit may still take effect.
+        """
         return await self._balance(BankOp(DEPOSIT, account, amount))
 
     @call
     async def withdraw(self, account: int, amount: int) -> int:
-        """Pay out, or refuse: funds."""
+        """Withdraw money.
+
+        Args:
+            account: The account number.
+            amount: The non-negative amount to subtract.
+
+        Returns:
+            The new balance.
+
+        Raises:
+            InsufficientFundsError: The balance is less than `amount`.
+            OutcomeUnknownError: No reply arrived in time. The withdrawal may still take effect.
+        """
         return await self._balance(BankOp(WITHDRAW, account, amount))
 
     @call
     async def transfer(self, account: int, to: int, amount: int) -> int:
-        """Move money to another account, or refuse: funds."""
+        """Atomically transfer money between two accounts.
+
+        Args:
+            account: The source account.
+            to: The destination account.
+            amount: The non-negative amount to transfer.
+
+        Returns:
+            The new balance of the source account.
+
+        Raises:
+            InsufficientFundsError: The source balance is less than `amount`.
+            OutcomeUnknownError: No reply arrived in time. The transfer may still take effect.
+        """
         return await self._balance(BankOp(TRANSFER, account, amount, to))
 
     async def _balance(self, op: BankOp) -> int:

@@ -1,4 +1,4 @@
-"""What all clients of the library share: one pool, one session, and requests that end in three ways."""
+"""The base class of all library clients, and the executor that turns request outcomes into results or exceptions."""
 
 import copy
 from collections.abc import Callable
@@ -22,16 +22,16 @@ from paxos_twisted_client.session import OK, REFUSED, Request, Session, WindowFu
 IsSame = Callable[[Any], bool]
 
 Refusal = Callable[[Any, Any], Refused | None]
-"""Tells from an operation and its result whether the application has refused."""
+"""A function that maps (operation, result) to an exception if the application rejected the operation, or to None."""
 
 SURE: Final = frozenset({"invalid", "quota", "failed"})
-"""Refusals that say of every copy of a request that it was not done."""
+"""Rejection reasons that prove that no attempt of the request was applied."""
 
 _encode = msgspec.msgpack.encode
 
 
 class Asking:
-    """Asks one cluster."""
+    """An executor of operations against one cluster, with session renewal and idempotency keys."""
 
     def __init__(self, pool: Pool, reactor: Any, names: Names) -> None:
         self.pool = pool
@@ -42,12 +42,14 @@ class Asking:
         self._result: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(application.result_type)
         self._session = pool.session()
         self._room = DeferredSemaphore(OUTSTANDING_MAX // 4)
-        """A program may ask for a million things at once. One that takes long must not fill the session's window."""
+        """A cap on concurrent requests, well below the session window so that one slow request does not fill it."""
         self._busy: set[str] = set()
 
     def check(self, op: Any) -> None:
-        """Raises:
-        TypeError: nodes would not understand this operation: a key is no text, an amount no number.
+        """Check that `op` matches the application's schema before it is sent.
+
+        Raises:
+            TypeError: A field has the wrong type or is out of range.
         """
         try:
             self._op.decode(_encode(op))
@@ -55,10 +57,11 @@ class Asking:
             raise TypeError(f"{op}: {error}") from None
 
     async def ask(self, op: Any) -> Any:
-        """Send an operation and return its result.
+        """Send an operation and return the application's result.
 
         Raises:
-            Refused, Unknown: there is none.
+            RejectedError: The operation was not applied.
+            OutcomeUnknownError: The operation is a write that may or may not have been applied.
         """
         async with self._room:
             session = self._session
@@ -70,13 +73,24 @@ class Asking:
         return self._outcome(request, self.pool.codec.is_read(op))
 
     async def ask_once(self, name: str, op: Any, refusal: Refusal, is_same: IsSame | None) -> tuple[Any, Any]:
-        """Ask `op` under a name. If something can have been done under it before, that is asked again instead. Returns
-        both: what was done, and its result. What was refused leaves the name free. `is_same`: whether an earlier
-        operation belongs to the same call as `op`; None: only an equal one does.
+        """Execute an operation at most once under an idempotency key.
+
+        If the key was used before, return the stored result or resend the stored operation. A rejection releases the
+        key.
+
+        Args:
+            key: The idempotency key.
+            op: The operation to send if the key is new.
+            get_rejection: Detects results that are rejections by the application.
+            matches: Returns whether a stored operation came from the same call as `op`. If None, they must be equal.
+
+        Returns:
+            The operation that was applied, and its result.
 
         Raises:
-            Refused, Unknown: it was not done, or nobody knows.
-            ValueError: the name belongs to another call, or is being asked about.
+            RejectedError: The operation was not applied.
+            OutcomeUnknownError: The operation may or may not have been applied.
+            ValueError: The key was used for a different call, or a call with this key is in progress.
         """
         named = self.names.get(name)
         if named is not None and named.op != _encode(op) and not (is_same and is_same(self._op.decode(named.op))):
@@ -99,7 +113,7 @@ class Asking:
         finally:
             session.close()
         if is_new and request.outcome == REFUSED and session.is_expired:
-            # The connection is older than sessions become, and so was the new one. See `Pool.renew`.
+            # The session took its start slot from a handshake older than the session TTL. `Pool.renew` reconnects.
             self.names.forget(named.name)
             self.pool.renew(session).close()
             return await self._ask_named(await self._new_name(named.name, op), refusal, is_new=True)
@@ -116,8 +130,11 @@ class Asking:
         return op, request.result
 
     async def _new_name(self, name: str, op: Any) -> Named:
-        """The session must be younger than what the cluster has applied now, see
-        `paxos_twisted.statemachine.sessions`."""
+        """Allocate a session for a new idempotency key and persist its record.
+
+        This connects first, because the session's start slot comes from the node's handshake. See
+        `paxos_twisted.statemachine.sessions`.
+        """
         patience_s = self.pool.patience.request_s
         with suppress(TimeoutError):
             await self.pool.connect().addTimeout(patience_s, self.reactor)
@@ -130,14 +147,14 @@ class Asking:
         return named
 
     async def close(self) -> None:
-        """End all connections. What has not ended ends as refused or unknown."""
+        """Close the connections and the idempotency store. Pending requests fail."""
         await self.pool.close()
         self.names.close()
 
     async def _call(self, session: Session, op: Any) -> Request:
         try:
             return await session.call(op)
-        except WindowFullError:  # one request has waited while thousands went by
+        except WindowFullError:  # One stalled request is blocking the window, so use a temporary session.
             session = self.pool.session()
             try:
                 return await session.call(op)
@@ -153,7 +170,11 @@ class Asking:
 
 
 class Client(Generic[Way]):
-    """A client of one application. Those that we know have methods; all others are asked by `ask`."""
+    """Base class for application clients. Custom applications use it directly through `execute`.
+
+    Methods block, return a coroutine or return a Deferred, depending on how the client was opened. Any request can
+    raise `RejectedError`, for example if the user lacks permission or the cluster is unavailable.
+    """
 
     def __init__(self, way: Way, asking: Asking) -> None:
         self.way: Way = way
@@ -161,23 +182,44 @@ class Client(Generic[Way]):
         self._name: str | None = None
 
     def once(self, name: str) -> Self:
-        """This client for one call that has a name. It takes effect once, however often the program makes it, and,
-        where `connect` was given a file for names, however often the program is started."""
+        """Return a view of this client whose write takes effect at most once.
+
+        Repeating the call with the same key and arguments returns the original result. Keys survive a restart if
+        `idempotency_file` was passed to `connect`. Reads ignore the key.
+
+        Args:
+            key: A string that uniquely identifies one logical call.
+
+        Returns:
+            A client that shares this client's connections.
+        """
         named = copy.copy(self)
         named._name = name
         return named
 
     @call
     async def ask(self, op: Any) -> Any:
-        """Send any operation of the application and return its result, as `state_machine.py` defines them."""
+        """Execute an arbitrary operation.
+
+        Args:
+            op: An instance of the application's `op_type`.
+
+        Returns:
+            An instance of the application's `result_type`.
+
+        Raises:
+            TypeError: `op` does not match the application's schema.
+            RejectedError: The operation was not applied.
+            OutcomeUnknownError: No reply arrived in time. The operation may still take effect.
+        """
         return await self._ask(op)
 
     async def _ask(self, op: Any) -> Any:
-        """The same, from inside."""
+        """Execute `op` from a coroutine that is already running in the reactor."""
         return (await self._ask_any(op))[1]
 
     async def _ask_any(self, op: Any, is_same: IsSame | None = None) -> tuple[Any, Any]:
-        """The same for calls that ask something else each time: returns what was done under this name, too."""
+        """Return (operation, result), where the operation is `op` or an earlier one with the same idempotency key."""
         self._asking.check(op)
         if self._name is not None and not self._asking.pool.codec.is_read(op):
             return await self._asking.ask_once(self._name, op, self._refusal, is_same)
@@ -188,5 +230,5 @@ class Client(Generic[Way]):
         return op, result
 
     def _refusal(self, op: Any, result: Any) -> Refused | None:
-        """Whether the application has refused."""
+        """Return the exception to raise if `result` is a rejection by the application, or None."""
         return None

@@ -1,4 +1,4 @@
-"""What a client reads from a cluster configuration: name, application, addresses. The nodes check the rest."""
+"""A reader for the cluster configuration keys that clients need. Nodes validate the remaining keys."""
 
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -11,26 +11,26 @@ from paxos_twisted_client.limits import ADDRESSES_MAX
 
 
 class ClusterFileError(ValueError):
-    """The file cannot be used; the text names the file and the key."""
+    """The cluster configuration is unreadable or invalid. The message names the file and the offending key."""
 
 
 class Target(NamedTuple):
-    """Which cluster to talk to."""
+    """The information needed to connect to a cluster."""
 
     cluster: str
     application: str
     addresses: tuple[Address, ...]
     certs: Path | None = None
-    """Where its certificates are, see `paxos_twisted.security.identity`; None: connections are in clear text."""
+    """The certificate directory, or None for plaintext connections."""
     bench_metrics_port: int | None = None
     """The default for `--metrics-port`."""
 
 
 def read_cluster_file(path: Path) -> Target:
-    """Read a cluster configuration.
+    """Read the connection settings from the cluster configuration at `path`.
 
     Raises:
-        ClusterFileError: there is no such file, it is not YAML, or a key that we need is missing or wrong.
+        ClusterFileError: The file cannot be read or parsed, or a required key is missing or invalid.
     """
     try:
         content: Any = parse_yaml(path.read_text("utf-8"))[0]

@@ -1,4 +1,4 @@
-"""Requests to bytes, bytes to replies, with the application's own types."""
+"""MessagePack encoding of requests and decoding of replies, using the application's types."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -22,12 +22,12 @@ from paxos_twisted.statemachine.application import Packed
 
 
 class Codec:
-    """Encodes the commands and decodes the replies of one application."""
+    """The request encoder and reply decoder for one application."""
 
     __slots__ = ("_series_type", "application", "decode", "encode", "is_read")
 
     def __init__(self, application: str) -> None:
-        """`application` is a name from `paxos_twisted.apps.registry.APPLICATIONS`."""
+        """Create a codec for the application registered under the name `application`."""
         known = APPLICATIONS[application].state_machine()
         result_type: Any = known.result_type
         reply_type: Any = Answer[result_type] | AnswerBundle[result_type] | Refused | Redirect | NoLeader | Unknown
@@ -39,13 +39,13 @@ class Codec:
         self.application = application
         self._series_type = known.series_type
         self.is_read = known.is_read
-        """Whether an operation only reads."""
+        """Return whether an operation is read-only."""
         self.encode = msgspec.msgpack.Encoder().encode
-        """Encode what a client sends."""
+        """Encode an outgoing message."""
         self.decode = msgspec.msgpack.Decoder(reply_type).decode
-        """Decode one reply. Raises msgspec.DecodeError (also a ValidationError)."""
+        """Decode one reply, or raise `msgspec.DecodeError`."""
 
     def packed(self, ops: Sequence[Any]) -> Packed:
-        """The operations of a series, as they travel. Only for applications that take series."""
+        """Convert operations to the application's batch format. The application must support batches."""
         assert self._series_type is not None
         return self._series_type.of(ops)

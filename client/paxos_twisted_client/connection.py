@@ -1,4 +1,4 @@
-"""One TCP connection to one node: handshake, frames, and the three ways in which a node can be silent."""
+"""A connection to one node, with handshake, framing and separate dial, read and write timeouts."""
 
 from collections.abc import Callable, Container, Iterable, Mapping
 from typing import Any, Final
@@ -56,7 +56,7 @@ ERROR: Final = "error"
 NO_LEADER: Final = "no_leader"
 
 CAUSES: Final = (REDIRECT, TIMEOUT_DIAL, TIMEOUT_READ, TIMEOUT_WRITE, CLOSED, ERROR, NO_LEADER)
-"""Why a client leaves a node."""
+"""The reasons for which a client switches to another node."""
 
 TIMEOUTS: Final = frozenset({TIMEOUT_DIAL, TIMEOUT_READ, TIMEOUT_WRITE})
 
@@ -65,74 +65,86 @@ _greeting = msgspec.msgpack.Decoder(ClientGreeting)
 NS: Final = 1_000_000_000
 
 Lone = Series[Any] | Follow | Unfollow
-"""What has a frame of its own. Commands share frames."""
+"""A message that is sent in its own frame, unlike commands and reads, which are batched."""
 
 CLOSE_S: Final = 1.0
-"""So long a node may take to read what is left when a connection is closed."""
+"""Time allowed for buffered data to drain before a closing connection is aborted."""
 
 SLICES: Final = 4
-"""Parts of a timeout, see "Timers" below."""
+"""The number of slices in a timeout. A stall in this process consumes only one slice of the dial timeout."""
 
 
 class Answered(Interface):
-    """A session, as the connection knows it."""
+    """The part of a session to which a connection delivers results."""
 
     def end(self, seq: int, result: Any) -> None:
-        """A node answered one of this session's requests."""
+        """Complete request `seq` with the application's result."""
         ...
 
 
 class Owner(Interface):
-    """Who dials connections: the pool."""
+    """The receiver of a connection's events, normally the `Pool`."""
 
     @property
     def sessions(self) -> Mapping[int, Answered]:
-        """The sessions by client id."""
+        """The open sessions, by client ID."""
         ...
 
     @property
     def reads_age_ms(self) -> int:
-        """What `Reads` say of the age of their answers."""
+        """The staleness bound to send with reads that bypass the log."""
         ...
 
     def on_open(self, connection: "NodeConnection", word: Redirect | NoLeader | None) -> None:
-        """The node welcomed us. `word` is what it said right behind: that it does not lead."""
+        """Handle a completed handshake.
+
+        Args:
+            connection: The connection that opened.
+            leader_hint: The notice that arrived with the handshake if the node is not the leader, or None.
+        """
         ...
 
     def settle(self, connection: "NodeConnection") -> None:
-        """The node is about to answer requests: it leads."""
+        """Record that the node is serving requests. This is called before its results are delivered."""
         ...
 
     def on_reply(self, connection: "NodeConnection", reply: Refused | Redirect | NoLeader | Unknown) -> None:
-        """A reply that is not an answer."""
+        """Handle a reply that carries no result."""
         ...
 
     def on_events(self, connection: "NodeConnection", events: Events[Any]) -> None:
-        """Events of a topic that is followed."""
+        """Handle events for a subscribed topic."""
         ...
 
     def on_members(self, connection: "NodeConnection", members: Members) -> None:
-        """A node tells where the cluster is now."""
+        """Handle a membership update."""
         ...
 
     def on_writable(self, connection: "NodeConnection") -> None:
-        """The node takes bytes again."""
+        """Resume sending after the transport's write buffer has drained."""
         ...
 
     def waits_since_ns(self, connection: "NodeConnection") -> int | None:
-        """When the oldest request was sent that waits for its reply there; None: none does."""
+        """Return the send time of the oldest request in flight on `connection`, or None if there is none."""
         ...
 
     def on_lost(self, connection: "NodeConnection", cause: str, text: str, waited_s: float) -> None:
-        """Said once, unless we closed it: the connection ended, or never began. `waited_s` of that was waiting for a
-        timeout."""
+        """Handle a failed dial or a lost connection. This is called at most once, and never after `close`.
+
+        Args:
+            connection: The connection that failed.
+            cause: One of `RECONNECT_CAUSES`.
+            text: A human-readable description.
+            waited_s: The time spent waiting for a timeout, or 0 for other causes.
+        """
         ...
 
 
 class NodeConnection(Protocol):
-    """Dialled once, used until it ends. Frames written in one turn of the reactor leave in one write.
+    """A single-use connection to a node.
 
-    It is also its transport's push producer: the transport says when the node takes no more bytes.
+    Messages sent during one reactor turn are coalesced into one write. The connection registers as its transport's push
+    producer to receive backpressure.
     """
 
     transport: Any
@@ -149,20 +161,31 @@ class NodeConnection(Protocol):
         now_ns: Callable[[], int],
         loses: Callable[[], bool] | None = None,
     ) -> None:
-        """`loses` is asked for each message in either direction, and says whether the network loses it: for tests."""
+        """Create a connection without dialing.
+
+        Args:
+            reactor: The scheduler for timers.
+            address: The node's address.
+            observer: The receiver of replies and connection events.
+            codec: The application's codec.
+            hello: The handshake message to send.
+            timeouts: The dial, read and write timeouts.
+            now_ns: A monotonic clock in nanoseconds.
+            should_drop: For tests. Called for each message in either direction to decide whether to discard it.
+        """
         self.address = address
         self.welcome: ClientWelcome | None = None
         self.rejected: Rejected | None = None
         self.birth = -1
-        """What the node had applied when it welcomed us."""
+        """The node's last applied slot at the time of the handshake, which becomes the start slot of new sessions."""
         self.window = 0
-        """Requests of one session that may be unanswered here."""
+        """The maximum number of requests that each session may have in flight on this node."""
         self.takes_reads = False
-        """Reads need no slot here."""
+        """Whether the node serves reads without writing them to the log."""
         self.user = 0
-        """By which number the node knows us."""
+        """The ID of the user that the node authenticated."""
         self.is_paused = False
-        self.is_over = False  # no more callbacks to the owner
+        self.is_over = False  # Once set, the observer gets no more callbacks.
         self._reactor = reactor
         self._owner = owner
         self._codec = codec
@@ -171,42 +194,42 @@ class NodeConnection(Protocol):
         self._now_ns = now_ns
         self._loses = loses
         self._reader = FrameReader(REPLY_FRAME_BYTES_MAX)
-        self._alone: list[Lone] = []  # messages for the end of this turn, each in a frame of its own
-        self._commands: list[Command[Any]] = []  # that will share frames behind those
-        self._reads: list[Read[Any]] = []  # the same for reads that need no slot
-        self._is_flush_due = False  # at the end of this turn, or of `dataReceived`
+        self._alone: list[Lone] = []  # Queued for the next flush, one frame each.
+        self._commands: list[Command[Any]] = []  # Queued for the next flush, batched.
+        self._reads: list[Read[Any]] = []  # Queued reads that bypass the log, batched.
+        self._is_flush_due = False  # A flush will run at the end of this turn or of `dataReceived`.
         self._flush_call: DelayedCall | None = None
         self._dialing: Deferred[Any] | None = None
         self._dial_timer: DelayedCall | None = None
         self._read_timer: DelayedCall | None = None
         self._write_timer: DelayedCall | None = None
         self._heard_ns = 0
-        self._reassured_until_ns = 0  # so long the node's word counts that it works on what we have asked
-        self._read_due_ns = 0  # when `_read_timer` should fire
+        self._reassured_until_ns = 0  # Expiry time of the last busy keepalive.
+        self._read_due_ns = 0  # Scheduled firing time of `_read_timer`.
         self._word: Redirect | NoLeader | None = None
         self._has_opened = False
         self._gone: Deferred[None] = Deferred()
         self._is_gone = False
 
-    # From the owner.
+    # Public interface
 
     @property
     def is_reassuring(self) -> bool:
-        """The node says that it works on what it was asked here: nothing needs to be repeated."""
+        """Whether the node recently sent a busy keepalive, which makes retransmission unnecessary."""
         return self._now_ns() < self._reassured_until_ns
 
     @property
     def is_open(self) -> bool:
-        """Welcomed and not ended."""
+        """Whether the handshake has completed and the connection has not been closed."""
         return self._has_opened and not self.is_over
 
     @property
     def who(self) -> Who | None:
-        """Whom the certificate of the other side names; None: it has shown none."""
+        """The subject of the node's certificate, or None if it presented none."""
         return getattr(self.transport, "who", None)
 
     def dial(self, endpoint: Endpoint) -> None:
-        """Connect and shake hands. The owner hears `on_open` or `on_lost`, never during this call."""
+        """Connect and start the handshake. The observer's `on_open` or `on_lost` is called asynchronously."""
         self._dial_timer = self._reactor.callLater(self._patience.dial_s / SLICES, self._dial_slice, SLICES - 1)
         factory = Factory.forProtocol(lambda: self)
         factory.noisy = False
@@ -214,7 +237,7 @@ class NodeConnection(Protocol):
         self._dialing.addCallbacks(self._dialled, self._dial_failed)
 
     def send(self, message: Command[Any] | Lone) -> None:
-        """Send one message with what else is sent in this turn."""
+        """Queue a message to be sent at the end of this reactor turn."""
         if isinstance(message, Command):
             self._commands.append(message)
         else:
@@ -223,14 +246,17 @@ class NodeConnection(Protocol):
             self._flush_soon()
 
     def ask(self, read: Read[Any]) -> None:
-        """Send a read that needs no slot; see `paxos_twisted.protocol.client.Reads`."""
+        """Queue a read that bypasses the log."""
         self._reads.append(read)
         if not self._is_flush_due:
             self._flush_soon()
 
     def close(self) -> "Deferred[None]":
-        """End the connection without telling the owner. Fires when the socket is closed, also if the other side has
-        stopped reading: what it has not taken after CLOSE_S goes."""
+        """Close the connection without notifying the observer.
+
+        Returns:
+            A Deferred that fires when the socket is closed. Data still unsent after `CLOSE_TIMEOUT_S` is discarded.
+        """
         done: Deferred[None] = Deferred()
         if self._is_gone:
             done.callback(None)
@@ -250,15 +276,15 @@ class NodeConnection(Protocol):
         return done
 
     def leave_if_among(self, revoked: Container[str]) -> None:
-        """End the connection if the other side has shown the certificate of one of these nodes."""
+        """Abort the connection if the name in the node's certificate is in `revoked`."""
         who = self.who
         if who is not None and who.name in revoked and not self.is_over:
             self._end(ERROR, f"{self.address}: it is {who}, whose certificate was taken back")
 
-    # From Twisted.
+    # Twisted callbacks
 
     def makeConnection(self, transport: Any) -> None:
-        if self.is_over:  # given up while the socket was connecting
+        if self.is_over:  # The dial was abandoned while the socket was connecting.
             self.transport = transport
             transport.abortConnection()
             return
@@ -294,7 +320,8 @@ class NodeConnection(Protocol):
         finally:
             self._is_flush_due = self._flush_call is not None
         if self.welcome is not None and not self._has_opened:
-            # Only now, so that "I do not lead" in the same piece is known before a request is wasted on this node.
+            # Notify the observer only after processing all received frames, so that a redirect that arrived with the
+            # handshake takes effect before any request is sent.
             self._has_opened = True
             self._owner.on_open(self, self._word)
         if not self._is_flush_due:
@@ -306,19 +333,19 @@ class NodeConnection(Protocol):
                 instead = "" if self._has_opened else " without greeting us; is it a node?"
                 self._end(CLOSED, f"{self.address} closed the connection{instead}")
             else:
-                if isinstance(reason.value, TlsError):  # it will be the same next time
+                if isinstance(reason.value, TlsError):  # Retrying will not help.
                     self.rejected = Rejected("certificate", str(reason.value))
                 self._end(ERROR, f"{self.address}: {why(reason)}")
         self._has_gone()
 
     def pauseProducing(self) -> None:
-        """The transport's buffer is full: the node does not read."""
+        """Start the write timeout when the transport's buffer fills up."""
         self.is_paused = True
         if self._write_timer is None and not self.is_over:
             self._write_timer = self._reactor.callLater(self._patience.write_s, self._write_timeout)
 
     def resumeProducing(self) -> None:
-        """The transport's buffer is empty again."""
+        """Cancel the write timeout and resume sending when the transport's buffer drains."""
         self.is_paused = False
         if self._write_timer is not None:
             self._write_timer.cancel()
@@ -327,9 +354,9 @@ class NodeConnection(Protocol):
             self._owner.on_writable(self)
 
     def stopProducing(self) -> None:
-        """The transport is gone; `connectionLost` follows."""
+        """Do nothing, because `connectionLost` follows and cleans up."""
 
-    # Replies.
+    # Replies
 
     def _on_greeting(self, payload: bytes) -> None:
         greeting = _greeting.decode(payload)
@@ -387,9 +414,9 @@ class NodeConnection(Protocol):
         else:
             self._owner.on_reply(self, reply)
 
-    # Timers. The time in which we were stopped or busy is not the node's fault, so
-    # - each is confirmed after one more turn of the reactor, as timers run before sockets are looked at;
-    # - a stall of ours, however long, counts as one slice of a timeout at most.
+    # Timers. A stall in this process must not be mistaken for an unresponsive node, so:
+    # - Each timeout is confirmed one reactor turn later, because timers run before sockets are polled.
+    # - A local stall of any length counts as at most one slice of a timeout.
 
     def _dial_slice(self, left: int) -> None:
         if left:
@@ -413,7 +440,7 @@ class NodeConnection(Protocol):
         self._write_timer = None
         wait_s = self._patience.write_s
         left_s = wait_s - (self._now_ns() - self._heard_ns) / NS
-        if left_s > 0:  # it has enough to do, and says so
+        if left_s > 0:  # The node is busy but still sending.
             self._write_timer = self._reactor.callLater(left_s, self._write_timeout)
             return
         self._end(TIMEOUT_WRITE, f"{self.address} has taken no bytes for {wait_s:g} s", wait_s)
@@ -424,7 +451,7 @@ class NodeConnection(Protocol):
             return
         read_s = self._patience.read_s
         left_s = read_s - self._silent_s()
-        if self.is_paused:  # bytes wait to be written: the write timeout is in charge
+        if self.is_paused:  # While writes are blocked, the write timeout applies instead.
             left_s = read_s
         elif left_s <= 0 and self._now_ns() - self._read_due_ns > read_s / SLICES * NS:
             left_s = read_s / SLICES
@@ -446,11 +473,11 @@ class NodeConnection(Protocol):
             self._check_silence()
 
     def _silent_s(self) -> float:
-        """How long the node has owed us an answer without saying anything."""
+        """Return how long no data has arrived while a request was in flight."""
         since_ns = self._owner.waits_since_ns(self)
         return 0.0 if since_ns is None else (self._now_ns() - max(self._heard_ns, since_ns)) / NS
 
-    # The end.
+    # Flushing and teardown
 
     def _flush_soon(self) -> None:
         self._is_flush_due = True
@@ -479,7 +506,10 @@ class NodeConnection(Protocol):
         self.transport.write(b"".join(frames))
 
     def _add_frame(self, message: Lone | Command[Any] | Bundle[Any] | Reads[Any], frames: list[bytes]) -> None:
-        """Where several requests cannot be one frame, their halves may be. One that cannot be one is refused here."""
+        """Append `message` to `frames`, halving batches that do not fit.
+
+        A single request that is too large or cannot be encoded is rejected locally.
+        """
         trouble = ""
         try:
             payload = self._codec.encode(message)
@@ -518,7 +548,7 @@ class NodeConnection(Protocol):
         self._has_gone()
 
     def _end(self, cause: str, text: str, waited_s: float = 0.0) -> None:
-        """Tell the owner, once, and let go of the socket at once: what waits in it is of no use any more."""
+        """Abort the socket, discarding buffered data, and notify the observer."""
         assert not self.is_over
         self.is_over = True
         self._stop_timers()

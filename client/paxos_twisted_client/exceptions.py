@@ -1,19 +1,20 @@
-"""The two ways in which a call can end that did not do what it was asked. One that returns has done it."""
+"""Exceptions raised by the client library."""
 
 
 class Refused(Exception):
-    """It was not done, and will not be. It may be asked for again, also in another way."""
+    """The request was not applied and never will be, so it is safe to retry."""
 
     def __init__(self, reason: str, text: str) -> None:
         super().__init__(f"not done: {text}")
         self.reason = reason
-        """One word for programs: funds, low, different, exists, timeout …"""
+        """A machine-readable error code, such as "funds", "exists" or "timeout"."""
 
 
 class Unknown(Exception):
-    """Nobody can say whether it was done, or will be in a moment: the cluster was asked, and no answer came in time.
+    """The request was sent, but no reply arrived in time.
 
-    So to ask again may do it twice. Not where the call has a name (`once`): then ask again in the same words.
+    It may have been applied, or may still be. A retry can apply it twice unless both attempts use the same idempotency
+    key and arguments.
     """
 
     def __init__(self, text: str) -> None:

@@ -1,4 +1,4 @@
-"""`connect`: from a cluster's configuration to a client that can be called."""
+"""The library's entry point, `connect`, and the context managers that open a client."""
 
 import os
 import secrets
@@ -30,8 +30,11 @@ Deferring = TypeVar("Deferring")
 
 
 class Connection(Generic[Waiting, Awaited, Deferring]):
-    """A client that is not open yet: `with` opens it for calls that wait, `async with` for asyncio, `async with
-    connection.within(reactor)` for Twisted. Nothing is sent before the first call, which looks for the leader."""
+    """A context manager that opens a client.
+
+    Use `with` for blocking calls, `async with` for asyncio, or `async with connection.with_reactor(reactor)` for
+    Twisted. The client connects and finds the leader on its first request.
+    """
 
     def __init__(
         self,
@@ -69,7 +72,14 @@ class Connection(Generic[Waiting, Awaited, Deferring]):
         await self._way.run(self._closed)
 
     def within(self, reactor: Any) -> "Within[Deferring]":
-        """For programs that run Twisted: calls return Deferreds."""
+        """Open the client on the caller's Twisted reactor instead of a background thread.
+
+        Args:
+            reactor: The reactor to use.
+
+        Returns:
+            An asynchronous context manager for a client whose methods return Deferreds.
+        """
         return Within(self, reactor)
 
     async def _opened(self, way: Any) -> Any:
@@ -95,7 +105,7 @@ class Connection(Generic[Waiting, Awaited, Deferring]):
 
 
 class Within(Generic[Deferring]):
-    """A client that is not open yet, for a reactor of the program's own."""
+    """An asynchronous context manager that opens a client on the caller's reactor."""
 
     def __init__(self, connection: Connection[Any, Any, Deferring], reactor: Any) -> None:
         self._connection = connection
@@ -111,19 +121,18 @@ class Within(Generic[Deferring]):
 
 
 class Options(TypedDict, total=False):
-    """What `connect` may be told besides."""
+    """The keyword arguments of `connect`."""
 
     nodes: str
-    """host:port,host:port,…: instead of a configuration."""
+    """Comma-separated `host:port` addresses to use instead of a configuration file."""
     cluster: str
-    """The name of the cluster, with `nodes`; else "local"."""
+    """The cluster name to use with `endpoints`. The default is "local"."""
     identity: str | Path
-    """The file with your certificate or token; else what is in `certs` beside the configuration. With `nodes` also
-    "clear": connections are not encrypted."""
+    """The certificate or token file. The default is `PAXOS_IDENTITY`, or the one in `certs` next to the config."""
     timeout_s: float
-    """For one call, with all that the client does meanwhile to reach a node that answers; else 10."""
+    """The time limit for each request in seconds, including retries and leader discovery. The default is 10."""
     names: str | Path
-    """The file that keeps the calls that have a name (`Client.once`) over restarts of the program."""
+    """A file that preserves idempotency keys across restarts. See `Client.with_idempotency_key`."""
 
 
 @overload
@@ -149,14 +158,19 @@ def connect(
 def connect(
     config: str | Path | None = None, application: str = "kv", **options: Unpack[Options]
 ) -> Connection[Any, Any, Any]:
-    """A client of a cluster, to be opened by `with` or `async with`.
+    """Create a client for a cluster.
 
     Args:
-        config: the cluster's configuration. None: `cluster.yml` in the current folder, or that of `paxoscluster up`.
-        application: what the cluster runs: "kv", "bank", "chat", "auction", or the name of your own.
+        config: The path to the cluster configuration. The default is `PAXOS_CONFIG`, `cluster.yml` in the working
+            directory, or the configuration created by `paxoscluster up`.
+        application: The cluster's application: "kv", "bank", "chat", "auction" or the name of a custom one.
+        **options: The settings described in `ConnectOptions`.
+
+    Returns:
+        A context manager that opens the client in a `with` or `async with` statement.
 
     Raises:
-        ValueError: the configuration or an option cannot be used, or the cluster runs another application.
+        ValueError: The configuration or an option is invalid, or the cluster runs a different application.
     """
     given = str(options.get("identity", "")) or os.environ.get("PAXOS_IDENTITY")
     if "nodes" in options:

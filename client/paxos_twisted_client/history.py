@@ -1,5 +1,7 @@
-"""What the clients asked and were told, one JSON object a line, for the linearizability check. See
-docs/linearizability.md."""
+"""Recording of requests and replies as JSON lines for the linearizability checker.
+
+See `docs/linearizability.md` for the format.
+"""
 
 from collections.abc import Callable, Iterator, Sequence
 from typing import IO, Any
@@ -17,7 +19,7 @@ _encode = msgspec.json.Encoder().encode
 
 
 class InvokeLine(msgspec.Struct, tag_field="type", tag="invoke", gc=False):
-    """A client is about to send a request."""
+    """A history entry for a request that is about to be sent."""
 
     time: int
     process: int
@@ -27,7 +29,7 @@ class InvokeLine(msgspec.Struct, tag_field="type", tag="invoke", gc=False):
 
 
 class OkLine(msgspec.Struct, tag_field="type", tag="ok", gc=False, omit_defaults=True):
-    """A request was answered."""
+    """A history entry for a request that returned a result."""
 
     time: int
     process: int
@@ -41,7 +43,7 @@ class OkLine(msgspec.Struct, tag_field="type", tag="ok", gc=False, omit_defaults
 
 
 class EndLine(msgspec.Struct, tag_field="type", tag="fail", gc=False, omit_defaults=True):
-    """A request was certainly not applied."""
+    """A history entry for a request that was definitely not applied."""
 
     time: int
     process: int
@@ -55,11 +57,11 @@ class EndLine(msgspec.Struct, tag_field="type", tag="fail", gc=False, omit_defau
 
 
 class UnknownLine(EndLine, tag_field="type", tag="unknown", gc=False, omit_defaults=True):
-    """A request may or may not have been applied, or be applied later."""
+    """A history entry for a request that may have been applied, or may still be."""
 
 
 def _parts(request: Request) -> Iterator[tuple[int, Any, Any]]:
-    """(seq, operation, result or None) of a request, or of each part of a series: those have numbers of their own."""
+    """Yield (seq, operation, result or None) for a request. Each operation in a batch gets its own sequence number."""
     if type(request.op) is not tuple:
         yield request.seq, request.op, request.result
         return
@@ -70,7 +72,7 @@ def _parts(request: Request) -> Iterator[tuple[int, Any, Any]]:
 
 
 class HistoryWriter:
-    """Writes a history in pieces. Lines stand in the order of the calls, so times never go back."""
+    """A buffered history writer. Entries are written in call order, so their timestamps never decrease."""
 
     def __init__(self, file: IO[bytes], side: ClientSide) -> None:
         self._file = file
@@ -79,18 +81,24 @@ class HistoryWriter:
         self._lines: list[bytes] = []
         self._held = 0
         self.failure = ""
-        """Why the file cannot be written. Then the rest of the history is dropped."""
+        """The first write error, or "" if there was none. Entries after an error are dropped."""
         self.on_failure: Callable[[], object] = lambda: None
-        """Called once when that happens, during a call of this writer."""
+        """A callback invoked synchronously on the first write error."""
 
     def invoked(self, process: int, request: Request, now_ns: int) -> None:
-        """Call it before the request can have been sent."""
+        """Record the start of a request. This must be called before the request reaches the network."""
         for seq, op, _ in _parts(request):
             self._write(InvokeLine(now_ns, process, request.client, seq, self._op(op)))
 
     def ended(self, process: int, request: Request, steps: Sequence[Step] = ()) -> None:
-        """Call it once the request has ended. `steps`: what its client has done meanwhile to find the leader."""
-        steps = tuple(steps)  # left out when empty
+        """Record the outcome of a completed request.
+
+        Args:
+            process: The client's index.
+            request: The completed request.
+            steps: The leader discovery steps taken while the request was pending.
+        """
+        steps = tuple(steps)  # An empty tuple equals the default and is omitted from the JSON.
         sent = request.sent_ns if request.attempts and (steps or request.attempts > 1) else None
         copies = max(request.attempts, 1)
         time_ns, client = request.finished_ns, request.client
@@ -103,7 +111,7 @@ class HistoryWriter:
                 self._write(line(time_ns, process, client, seq, self._op(op), request.reason, sent, copies, steps))
 
     def flush(self) -> None:
-        """Hand everything to the operating system."""
+        """Write all buffered entries to the file, without an fsync."""
         lines = b"".join(self._lines)
         self._lines.clear()
         self._held = 0

@@ -1,8 +1,8 @@
-"""Named requests: what a program asked for under a name, so that it can ask again and still have it done once.
+"""Storage for idempotency keys, which let a program repeat a call without applying it twice.
 
-Each has a session of its own, of one request: whoever repeats it, and however late, gets the first outcome. The file
-has a line for what is about to be sent, on disk before it leaves, and one for its result. So a program that was killed
-at any moment can be run again.
+Each key gets a dedicated session with a single request, so the cluster deduplicates retries. The request is fsynced to
+the file before it is sent, and its result is appended afterward. A program can therefore be killed at any point and run
+again.
 """
 
 import fcntl
@@ -17,32 +17,37 @@ from paxos_twisted.common.types import ClientId
 
 
 class Named(msgspec.Struct, frozen=True):
-    """A request that has a name."""
+    """A request stored under an idempotency key."""
 
     name: str
     client: ClientId
     birth: int
     op: bytes
-    """As it travels."""
+    """The MessagePack-encoded operation. An empty value marks the key as deleted."""
     result: bytes | None = None
-    """The same; None: not known yet."""
+    """The MessagePack-encoded result, or None if it is not known yet."""
 
 
 class NamesOf(msgspec.Struct, frozen=True):
-    """The first line of a file: where its names mean something."""
+    """The first line of an idempotency file, which binds the file to one cluster."""
 
     cluster: str
     application: str
 
 
 class Names:
-    """The named requests of one program, the newest line of each. Without a file: while the program runs."""
+    """The latest record for each idempotency key, optionally backed by an append-only file."""
 
     def __init__(self, path: Path | None, owner: NamesOf) -> None:
-        """
+        """Open, lock and load the store.
+
+        Args:
+            path: The file, which is created if necessary, or None to keep the records only in memory.
+            header: The cluster and application that the file must belong to.
+
         Raises:
-            ValueError: the file belongs to another cluster, another program uses it, or it is something else.
-            OSError: it cannot be read or written.
+            ValueError: The file is locked, is malformed or belongs to another cluster.
+            OSError: The file cannot be read or written.
         """
         self._named: dict[str, Named] = {}
         self._file: Any = None
@@ -55,21 +60,21 @@ class Names:
                 raise
 
     def get(self, name: str) -> Named | None:
-        """What was asked under this name."""
+        """Return the record for `key`, or None if the key is unused."""
         return self._named.get(name)
 
     def keep(self, named: Named) -> None:
-        """Remember a request, or its result."""
+        """Store a record, replacing any earlier record with the same key."""
         self._write(named)
         self._named[named.name] = named
 
     def forget(self, name: str) -> None:
-        """It was refused: the name is free."""
+        """Release a key for reuse after its request was rejected."""
         self._write(Named(name, ClientId(0), 0, b""))
         self._named.pop(name)
 
     def close(self) -> None:
-        """Let others have the file."""
+        """Close the file, releasing its lock."""
         if self._file is not None:
             self._file.close()
 
@@ -80,12 +85,12 @@ class Names:
             raise ValueError(f"{path} is in use by another client") from error
         self._file.seek(0)
         text: bytes = self._file.read()
-        whole = text[: text.rfind(b"\n") + 1]  # what stands behind was cut off by a crash, and never sent
+        whole = text[: text.rfind(b"\n") + 1]  # Drop a line torn by a crash; nothing was sent based on it.
         if not whole:
             self._file.truncate(0)
             self._write(owner)
             folder = os.open(path.parent, os.O_RDONLY)
-            sync_file(folder)  # else a loss of power may take the file with it
+            sync_file(folder)  # Make the new directory entry survive a power loss.
             os.close(folder)
             return
         try:

@@ -24,37 +24,96 @@ from paxos_twisted_client.runners import Way, call, stream
 
 
 class Store(Client[Way]):
-    """Keys are text, values are bytes; text is stored as UTF-8."""
+    """A client for the key-value store. Keys are strings and values are bytes; string values are encoded as UTF-8."""
 
     @call
     async def get(self, key: str) -> bytes | None:
-        """What the key holds; None: it does not exist."""
+        """Get the value of a key.
+
+        Args:
+            key: The key to read.
+
+        Returns:
+            The value, or None if the key does not exist.
+
+        Raises:
+            UnavailableError: No reply arrived in time.
+        """
         return await self._get(key)
 
     @call
     async def put(self, key: str, value: bytes | str) -> None:
-        """Set `key` to `value`, replacing any existing value."""
+        """Set `key` to `value`, replacing any existing value.
+
+        Args:
+            key: The key, 1 to 512 bytes in UTF-8.
+            value: The value, at most 64 KiB.
+
+        Raises:
+            RejectedError: The key (reason "key") or the value ("value") has an invalid size.
+            OutcomeUnknownError: No reply arrived in time. The write may still take effect.
+        """
         await self._ask(Put(key, _bytes(value)))
 
     @call
     async def create(self, key: str, value: bytes | str) -> None:
-        """Set the key if it does not exist, else refuse: exists."""
+        """Atomically set `key` to `value` if the key does not exist.
+
+        Args:
+            key: The key to create.
+            value: The initial value.
+
+        Raises:
+            KeyExistsError: The key already exists.
+            OutcomeUnknownError: No reply arrived in time. The write may still take effect.
+        """
         await self._ask(CompareAndSet(key, None, _bytes(value)))
 
     @call
     async def compare_and_set(self, key: str, expected: bytes | str, value: bytes | str) -> None:
-        """Set the key if it holds what is expected, else refuse: different."""
+        """Atomically set `key` to `value` if its current value equals `expected`.
+
+        Args:
+            key: The key to update.
+            expected: The value to compare with, byte for byte.
+            value: The new value.
+
+        Raises:
+            CompareFailedError: The key is missing or has a different value.
+            OutcomeUnknownError: No reply arrived in time. The write may still take effect.
+        """
         await self._ask(CompareAndSet(key, _bytes(expected), _bytes(value)))
 
     @call
     async def delete(self, key: str) -> bool:
-        """Delete the key. Returns whether it existed."""
+        """Delete a key if it exists.
+
+        Args:
+            key: The key to delete.
+
+        Returns:
+            Whether the key existed.
+
+        Raises:
+            OutcomeUnknownError: No reply arrived in time. The deletion may still take effect.
+        """
         return cast(Deleted, await self._ask(Delete(key))).was_there
 
     @stream
     async def items(self, prefix: str = "") -> AsyncIterator[tuple[str, bytes]]:
-        """All keys that begin with `prefix`, in order, with their values. They are read in pages, each at one
-        moment."""
+        """Iterate over the keys that start with `prefix`, in order.
+
+        Keys are fetched in pages. Each page is read atomically, but writes can occur between pages.
+
+        Args:
+            prefix: The key prefix. The default matches all keys.
+
+        Yields:
+            (key, value) pairs.
+
+        Raises:
+            UnavailableError: No reply arrived in time.
+        """
         after, more = "", True
         while more:
             page: Page = await self._ask(List(prefix, after))
@@ -65,7 +124,20 @@ class Store(Client[Way]):
 
     @call
     async def add(self, key: str, amount: int = 1) -> int:
-        """Add to a whole number, 0 if the key does not exist, and return the sum. Nobody's addition is lost."""
+        """Atomically add to an integer stored as decimal text, retrying a compare-and-set until it succeeds.
+
+        Args:
+            key: The counter's key. A missing key counts as 0.
+            amount: The amount to add, which may be negative.
+
+        Returns:
+            The new value.
+
+        Raises:
+            TypeError: `amount` is not an integer.
+            RejectedError: The current value is not an integer (reason "number").
+            OutcomeUnknownError: No reply arrived in time. The increment may still take effect.
+        """
         if type(amount) is not int:
             raise TypeError(f"add takes a whole number, not {amount!r}")
 
@@ -105,7 +177,7 @@ class Store(Client[Way]):
 
 
 _MOVED: Final = frozenset({"exists", "different"})
-"""Somebody else was faster."""
+"""Rejection reasons that indicate a concurrent write to the key."""
 
 
 def _bytes(value: bytes | str) -> bytes:

@@ -1,7 +1,7 @@
-"""Where clients begin: the first node, all nodes in turns, or the nearest one. From there a failure moves them on.
+"""Strategies for choosing a client's initial node: first, round-robin or nearest.
 
-With an engine that has a leader every way ends at the leader: the other nodes redirect. A leaderless engine serves
-clients at every node, and this choice decides who serves whom.
+With a leader-based engine, redirects send every client to the leader regardless of the strategy. With a leaderless
+engine, the strategy determines which node serves the client until that node fails.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -25,18 +25,18 @@ NEAREST: Final = "nearest"
 TARGETS: Final = (FIRST, ROUND_ROBIN, NEAREST)
 
 PROBES: Final = 3
-"""Greetings by which a node's distance is measured. The shortest counts: a busy moment says nothing about distance."""
+"""Number of handshakes timed per node. The fastest one is used, to filter out transient load."""
 
 
 def starts(target: str, addresses: Sequence[Address]) -> list[tuple[Address, ...]]:
-    """The orders in which the pools of one client try the addresses: one pool, or one for each node."""
+    """Return one address order for each of a client's pools: every rotation for round-robin, otherwise just one."""
     if target != ROUND_ROBIN:
         return [tuple(addresses)]
     return [(*addresses[at:], *addresses[:at]) for at in range(len(addresses))]
 
 
 class Probe:
-    """Dials one node a few times and measures how long its welcome takes. The owner of these connections."""
+    """A `ConnectionObserver` that measures a node's handshake latency. It sends no requests."""
 
     sessions: Mapping[int, Answered] = {}
     reads_age_ms = 0
@@ -51,33 +51,32 @@ class Probe:
         self._again()
 
     def on_open(self, connection: NodeConnection, word: Redirect | NoLeader | None) -> None:
-        """Welcomed. Whether it leads is another question."""
+        """Record the handshake latency, whether or not the node is the leader, and start the next probe."""
         taken_ns = self._now_ns() - self._started_ns
         self.shortest_ns = taken_ns if self.shortest_ns is None else min(taken_ns, self.shortest_ns)
         connection.close().addCallback(lambda _: self._again())
 
     def on_lost(self, connection: NodeConnection, cause: str, text: str, waited_s: float) -> None:
-        """Not welcomed: one attempt is enough to know."""
+        """Stop probing after the first failure."""
         self.done.callback(None)
 
     def settle(self, connection: NodeConnection) -> None:
-        """Nothing is asked that could be answered."""
+        pass
 
     def on_reply(self, connection: NodeConnection, reply: Any) -> None:
-        """A word about the leader that comes late."""
+        pass
 
     def on_members(self, connection: NodeConnection, members: Any) -> None:
-        """Only this node is asked."""
+        pass
 
     def on_events(self, connection: NodeConnection, events: Any) -> None:
-        """Nothing is followed."""
+        pass
 
     def waits_since_ns(self, connection: NodeConnection) -> int | None:
-        """Nothing is asked but for the welcome."""
         return None
 
     def on_writable(self, connection: NodeConnection) -> None:
-        """Nothing waits."""
+        pass
 
     def _again(self) -> None:
         if not self._left:
@@ -99,7 +98,7 @@ async def by_distance(
     identity: Identity | None = None,
     endpoint: Callable[[Address], Endpoint] | None = None,
 ) -> tuple[Address, ...]:
-    """The addresses, those first that welcome us soonest. Nodes that do not come last, in their order."""
+    """Return `addresses` sorted by handshake latency, with unreachable nodes last in their original order."""
     dials = endpoint or (lambda address: TcpEndpoint(reactor, address, identity))
     codec = Codec(application)
     hello = ClientHello(PROTOCOL_VERSION, cluster, application, 0, "" if identity is None else identity.token)

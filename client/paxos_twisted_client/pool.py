@@ -1,13 +1,13 @@
-"""The client's view of a cluster: at most one connection to each node, one of them in use, and when to leave it.
+"""The connection pool, which keeps at most one connection per node and routes requests to the leader.
 
-Looking for the leader goes in rounds, see `paxos_twisted_client.leader_discovery`. The first round begins at once when
-a connection is lost: a process that died refuses us at once, and a redirect to it costs nothing.
+Leader discovery proceeds in rounds; see `paxos_twisted_client.leader_discovery`. The first round starts as soon as a
+connection is lost, because a redirect to a dead process fails immediately and costs little::
 
-    look_for_leader ─> ask: dial, or use the connection that is there
-                        ├─ welcomed ─────────────> in use ── answers ──> settled: the next trouble starts a new round
-                        ├─ refused, rejected, timeout ─> next                      │
-                        └─ redirect, no leader <───────────────────────────────────┘
-                             └─> the named node, or next; none left: pause, then a new round
+    discover_leader ─> try a node (dial, or reuse an open connection)
+                        ├─ handshake done ─> current ── result ─> confirmed; a failure starts a new round
+                        ├─ refused, rejected, timeout ─> next node    │
+                        └─ redirect, no leader <──────────────────────┘
+                             └─> hinted or next node; if none is left, back off and start a new round
 """
 
 from collections import deque
@@ -37,30 +37,30 @@ from paxos_twisted_client.subscription import Feed
 from paxos_twisted_client.timeouts import Patience
 
 NOBODY: Final = ClientId(0)
-"""Who connects without asking for anything."""
+"""The client ID in the handshake of a standby connection, which belongs to no session."""
 
 
 class Move(NamedTuple):
-    """The client left a node, or did not reach it."""
+    """A record of the client switching away from a node or failing to reach it."""
 
     time_ns: int
     address: Address
     cause: str
-    """One of `paxos_twisted_client.connection.CAUSES`."""
+    """One of `paxos_twisted_client.connection.RECONNECT_CAUSES`."""
     text: str
     waited_s: float
-    """How long we had waited for a timeout; 0 for other causes."""
+    """The time spent waiting for a timeout, or 0 for other causes."""
 
 
 class Step(NamedTuple):
-    """What the client did on its way to a node that answers."""
+    """One step of leader discovery, recorded for failover analysis."""
 
     time_ns: int
     what: str
-    """dial, welcome (the node greets us), use (a connection that is there), left, pause (no node helped), resume."""
+    """One of "dial", "welcome" (handshake done), "use" (connection reused), "left", "pause" (backoff) or "resume"."""
     address: str = ""
     cause: str = ""
-    """Why it left, see `Move`."""
+    """The reconnect cause of a "left" step."""
 
 
 class Pool:
@@ -82,10 +82,23 @@ class Pool:
         loss: float = 0.0,
         age_ms: int | None = None,
     ) -> None:
-        """`identity`: how we prove who we are, to nodes that do the same; None: nobody does, and all is in clear text.
-        `endpoint` makes what dials an address: TCP by default. `rng` draws client ids and jitter. `loss` is the
-        share of messages, in either direction, that this client treats as lost by the network: for tests. `age_ms`: any
-        node may answer reads, and lack what is younger (ANY_AGE: whatever it lacks); None: the leader answers them."""
+        """Create a pool. It connects on demand.
+
+        Args:
+            reactor: The reactor for timers and sockets.
+            addresses: The nodes to try, in order. There must be at least one.
+            cluster: The cluster name, which is checked in the handshake.
+            application: The name of the cluster's application.
+            timeouts: The timeouts and backoff settings, or None for the defaults.
+            rng: The source of client IDs and jitter.
+            identity: The TLS credentials, or None for plaintext connections.
+            now_ns: A monotonic clock in nanoseconds.
+            endpoint: Creates the endpoint for an address. The default uses TCP.
+            on_reconnect: Called whenever the pool leaves a node or fails to reach one.
+            loss: For tests, the fraction of messages to drop in each direction.
+            max_staleness_ms: If set, any node may serve reads that are at most this stale, or arbitrarily stale for
+                `ANY_STALENESS`. If None, the leader serves reads.
+        """
         assert addresses
         self.patience = patience or Patience()
         self.now_ns = now_ns
@@ -93,13 +106,13 @@ class Pool:
         self.codec = Codec(application)
         self.sessions: dict[int, Session] = {}
         self.feeds: dict[str, Feed] = {}
-        """What is followed, by topic."""
-        self.current: NodeConnection | None = None  # open, and as far as we know the leader's
-        self.is_settled = False  # the current node has answered a request
-        self.reconnects = dict.fromkeys(CAUSES, 0)  # how often we left a node, or did not reach it
+        """The active subscriptions, by topic."""
+        self.current: NodeConnection | None = None  # The open connection to the presumed leader.
+        self.is_settled = False  # The current node has returned a result.
+        self.reconnects = dict.fromkeys(CAUSES, 0)  # Counts by cause.
         self.moves: deque[Move] = deque(maxlen=MOVES_KEPT)
         self.steps: deque[Step] = deque(maxlen=STEPS_KEPT)
-        self.trouble = ""  # what went wrong last, for people; "" while all is well
+        self.trouble = ""  # Human-readable; cleared once a node returns a result.
         self._reactor = reactor
         self._cluster = cluster
         self._identity = identity
@@ -108,23 +121,30 @@ class Pool:
         self._loses = None if not loss else lambda: self._rng.random() < loss
         self._endpoint = endpoint or (lambda address: TcpEndpoint(reactor, address, identity))
         self.on_move = on_move
-        self._connections: dict[Address, NodeConnection] = {}  # at most one for each node; dialling or open
-        self._candidate: NodeConnection | None = None  # the one that is dialling, to be used
+        self._connections: dict[Address, NodeConnection] = {}  # At most one per node, dialing or open.
+        self._candidate: NodeConnection | None = None  # Becomes `current` when its handshake completes.
         self._spares = SPARES_MAX if identity is not None else 0
         self._spare_call: DelayedCall | None = None
-        self._spares_lost_ns = (0, 0)  # the first and the last time in a row
+        self._spares_lost_ns = (0, 0)  # Times of the first and latest consecutive standby failures.
         self._pause: DelayedCall | None = None
         self._rejections: dict[Address, str] = {}
-        self._opening: list[Deferred[None]] = []  # fire when a node is in use that may lead
+        self._opening: list[Deferred[None]] = []  # Deferreds returned by `connect`.
         self._is_closed = False
         self.user = 0
-        """By which number the nodes know us."""
+        """The ID of the authenticated user, as reported in the handshake."""
 
-    # From the program.
+    # Public interface
 
     def session(self, client: ClientId | None = None, birth: int | None = None) -> Session:
-        """Open a session: a new random client id, or one that an earlier run of the program has kept, with its birth.
-        Nothing is sent before its first request."""
+        """Open a session. Nothing is sent until its first request.
+
+        Args:
+            client: The ID of a session to resume, or None for a new random ID.
+            session_start: The start slot of the resumed session.
+
+        Returns:
+            The session.
+        """
         assert not self._is_closed, "the client was closed: call it inside its `with` block"
         session = Session(self, self._reactor, self._rng)
         if client is not None:
@@ -139,10 +159,17 @@ class Pool:
         on_events: Callable[[int, Sequence[Any]], None],
         on_gap: Callable[[int, int], None] | None = None,
     ) -> Feed:
-        """Get the events of a topic from position `start` on (-10: the last ten), whatever node is in use.
+        """Subscribe to a topic. The subscription continues across failovers.
 
-        `on_events(first, events)` gets each event once and in order; an empty list once says that there are none yet.
-        `on_gap(first, stop)` is told of positions that the cluster had forgotten before they reached us.
+        Args:
+            topic: A topic to which this pool is not yet subscribed.
+            start: The position of the first event. Negative values count from the end.
+            on_events: Called with (first position, events), delivering each event once and in order. The first call has
+                no events if none exist yet.
+            on_gap: Called with the range (start, stop) of any positions that were evicted before delivery.
+
+        Returns:
+            The subscription. Close it to unsubscribe.
         """
         assert topic not in self.feeds
         feed = Feed(self, self._reactor, topic, start, on_events, on_gap)
@@ -152,12 +179,16 @@ class Pool:
         return feed
 
     def forget(self, session: Session) -> None:
-        """Replies to this session are strays from now on."""
+        """Unregister a session, so that later replies to it are ignored."""
         self.sessions.pop(session.client, None)
 
     def connect(self) -> "Deferred[None]":
-        """Look for the leader now, without a request. Fires when a node is in use that has not sent us elsewhere, or
-        when the pool gives up: all nodes reject us, or it was closed. `current` tells."""
+        """Start leader discovery without sending a request.
+
+        Returns:
+            A Deferred that fires when a node accepts the connection without redirecting, when all nodes reject it, or
+            when the pool is closed. On failure, `current` is None.
+        """
         done: Deferred[None] = Deferred()
         if self.current is not None:
             done.callback(None)
@@ -167,15 +198,15 @@ class Pool:
         return done
 
     def renew(self, session: Session) -> Session:
-        """Open a session in the place of one that has expired. What is unanswered in the old one ends there."""
+        """Open a replacement for an expired session. Pending requests complete in the old session."""
         if not session.outstanding:
             session.close()
         if self.current is not None:
-            self.prefer(self.current.address)  # over a new connection: a new session needs a recent welcome
+            self.prefer(self.current.address)  # Reconnect, so that the new session gets a recent start slot.
         return self.session()
 
     def prefer(self, address: Address) -> None:
-        """Leave the current connection, and ask this node first. What is under way is sent again."""
+        """Close the current connection and try `address` first. Requests in flight are resent."""
         connection, self.current = self.current, None
         if connection is not None:
             self._drop(connection)
@@ -184,14 +215,14 @@ class Pool:
         self.look_for_leader()
 
     def steps_since(self, time_ns: int) -> Sequence[Step]:
-        """What the client has done since then to reach a node that answers: nothing, as a rule."""
+        """Return the leader discovery steps taken at or after `time_ns`, oldest first."""
         steps = self.steps
         if not steps or steps[-1].time_ns < time_ns:
             return ()
         return list(takewhile(lambda step: step.time_ns >= time_ns, reversed(steps)))[::-1]
 
     def troubles_since(self, time_ns: int) -> str:
-        """What kept us from each node since then, the last trouble of each, for people."""
+        """Return a message that lists the latest error for each node since `time_ns`."""
         texts: dict[Address, str] = {}
         for move in reversed(self.moves):
             if move.time_ns < time_ns:
@@ -201,13 +232,17 @@ class Pool:
 
     @property
     def leader(self) -> str:
-        """The node in use, for people; "" when there is none."""
+        """A description of the current node, or "" if there is none."""
         if self.current is None or self.current.welcome is None:
             return ""
         return f"node {self.current.welcome.node} at {self.current.address}"
 
     def close(self) -> "Deferred[None]":
-        """End all requests and connections. Fires when every socket is closed."""
+        """Fail all pending requests and close all connections.
+
+        Returns:
+            A Deferred that fires when every socket is closed.
+        """
         self._is_closed = True
         for call in self._pause, self._spare_call:
             if call is not None:
@@ -222,27 +257,30 @@ class Pool:
         self._opened()
         return DeferredList([connection.close() for connection in connections]).addCallback(lambda _: None)
 
-    # From sessions.
+    # Called by sessions
 
     def look_for_leader(self) -> None:
-        """Begin a round, unless one is under way."""
+        """Start a discovery round, unless the pool is closed, connected or already searching."""
         if self._is_closed or self.current or self._candidate or self._pause:
             return
         self._route.asked.clear()
         self._ask_next()
 
-    # From connections.
+    # ConnectionObserver
 
     @property
     def reads_age_ms(self) -> int:
-        """Over a spare connection we ask without knowing who leads. Just after a failover a follower would take the
-        reads, and need up to 100 ms for them: it had better send us on."""
+        """The staleness bound to send with reads.
+
+        A standby connection is used without knowing whether its node leads. Just after a failover, a follower could
+        take up to 100 ms to serve a read, so `LEADER_ONLY` makes it redirect the client instead.
+        """
         if self.age_ms is None:
             return AT_LEADER if self._spares and not self.is_settled else 0
         return self.age_ms
 
     def settle(self, connection: NodeConnection) -> None:
-        """A node answers requests: it leads, and the next trouble is a new one."""
+        """End leader discovery, close surplus idle connections and schedule standby connections."""
         if self.is_settled or connection is not self.current:
             return
         self.is_settled = True
@@ -256,9 +294,9 @@ class Pool:
         self._dial_spares_in(SPARE_S)
 
     def on_open(self, connection: NodeConnection, word: Redirect | NoLeader | None) -> None:
-        """A node has welcomed us."""
+        """Make the candidate the current connection and send pending requests, unless the node is not the leader."""
         if connection is not self._candidate:
-            return  # a spare one
+            return  # A standby connection.
         self._candidate = None
         self._step("welcome", connection.address)
         self._rejections.clear()
@@ -276,9 +314,9 @@ class Pool:
             self._opened()
 
     def on_reply(self, connection: NodeConnection, reply: Refused | Redirect | NoLeader | Unknown) -> None:
-        """A node did not answer a request, or says by itself (seq 0) that it does not lead."""
+        """Handle a reply without a result, or an unsolicited notice (seq 0) that the node is not the leader."""
         if reply.seq == 0:
-            # Requests under way there get their own replies, which decide.
+            # If requests are in flight, wait for their replies before leaving the node.
             is_idle = _oldest_ns(self.sessions, connection) is None
             if isinstance(reply, Redirect | NoLeader) and is_idle and self.age_ms is None:
                 self._on_word(connection, reply)
@@ -289,23 +327,22 @@ class Pool:
         if not session.on_reply(connection, reply):
             return
         is_again = self.is_settled and isinstance(reply, Redirect) and reply.address == str(connection.address)
-        if not (is_again or isinstance(reply, Refused)):  # a node names itself when the members have changed
+        # A node may redirect to itself after a membership change.
+        if not (is_again or isinstance(reply, Refused)):
             self._on_word(connection, reply)
-        session.pump()  # another node may be in use already
+        session.pump()  # The pool may already have switched to another node.
 
     def waits_since_ns(self, connection: NodeConnection) -> int | None:
-        """When the oldest request was sent that waits for its reply there; None: none does."""
         oldest_ns = [_oldest_ns(asking, connection) for asking in (self.sessions, self.feeds)]
         return min((sent_ns for sent_ns in oldest_ns if sent_ns is not None), default=None)
 
     def on_events(self, connection: NodeConnection, events: Events[Any]) -> None:
-        """A node tells what happened in a topic."""
         feed = self.feeds.get(events.topic)
         if feed is not None and feed.connection is connection:
             feed.take(events)
 
     def on_members(self, connection: NodeConnection, members: Members) -> None:
-        """A node tells where the cluster is now, and whom we must not believe any more."""
+        """Learn the members' addresses and disconnect from nodes whose certificates are revoked."""
         with suppress(ValueError):
             self._route.learn([parse_address(address) for address in members.addresses])
         if self._identity is not None and members.revoked and connection.who is not None:
@@ -314,12 +351,11 @@ class Pool:
                 each.leave_if_among(self._identity.papers.revoked)
 
     def on_writable(self, connection: NodeConnection) -> None:
-        """Send what was kept back."""
         if connection is self.current:
             self._pump()
 
     def on_lost(self, connection: NodeConnection, cause: str, text: str, waited_s: float) -> None:
-        """A connection ended, or never began."""
+        """Requeue the connection's requests, and continue discovery if the connection was in use."""
         address, text = connection.address, visible(text)
         self._connections.pop(address, None)
         if not self.is_settled or connection is self.current:
@@ -346,10 +382,10 @@ class Pool:
         elif self._is_wanted():
             self._ask_next()
 
-    # Inside.
+    # Internals
 
     def _on_word(self, connection: NodeConnection, word: Redirect | NoLeader | Unknown) -> None:
-        """A node does not lead: leave it, keep the connection, for later or for replies that are under way."""
+        """Switch away from a node that is not the leader, keeping its connection for pending replies and reuse."""
         if connection is not self.current:
             return
         address = connection.address
@@ -385,7 +421,7 @@ class Pool:
         )
 
     def _ask_next(self) -> None:
-        """Ask the next node of this round, or end the round."""
+        """Try the next node in this round, or end the round if none is left."""
         now_ns = self.now_ns()
         address = self._route.choose(now_ns)
         if address is None:
@@ -398,7 +434,7 @@ class Pool:
             self.current = connection
             self._pump()
             return
-        if connection is not None:  # a spare one that is being made
+        if connection is not None:  # A standby connection is already dialing.
             self._candidate = connection
             return
         for other in list(self._connections.values())[: max(len(self._connections) + 1 - HOPS_MAX, 0)]:
@@ -425,7 +461,7 @@ class Pool:
         return connection
 
     def _spare_pause_s(self) -> float:
-        """A spare connection was lost, or not made."""
+        """Record a standby connection failure and return the delay before redialing."""
         (shortest_s, longest_s), (first_ns, last_ns), now_ns = SPARE_PAUSE_S, self._spares_lost_ns, self.now_ns()
         if now_ns - last_ns > 2 * longest_s * NS:
             first_ns = now_ns
@@ -437,7 +473,7 @@ class Pool:
             self._spare_call = self._reactor.callLater(delay_s, self._dial_spares)
 
     def _dial_spares(self) -> None:
-        """Be ready for the death of the node in use: a handshake takes a busy node milliseconds for each client."""
+        """Connect to other nodes ahead of a failover, because each TLS handshake costs a busy node milliseconds."""
         self._spare_call = None
         if self.is_settled:
             missing = [address for address in self._route.addresses if address not in self._connections]
@@ -445,7 +481,7 @@ class Pool:
                 self._dial(address, NOBODY)
 
     def _end_round(self, now_ns: int) -> None:
-        """No node of this round helped: pause, or give up if all have rejected us."""
+        """Back off after an unsuccessful round, or fail all requests if every node rejected the handshake."""
         if all(address in self._rejections for address in self._route.addresses):
             text = "; ".join(dict.fromkeys(self._rejections.values()))
             self._rejections.clear()
@@ -487,7 +523,7 @@ class Pool:
             feed.on_lost(connection)
 
     def _some_client(self) -> ClientId:
-        """The hello names one session; others on the same connection name themselves in their requests."""
+        """Return any session's ID for the handshake. Each request carries its own client ID."""
         return ClientId(next(iter(self.sessions), 0))
 
     def _count(self, address: Address, cause: str, text: str, waited_s: float) -> None:

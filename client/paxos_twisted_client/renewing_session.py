@@ -1,4 +1,4 @@
-"""One operation at a time for programs that wait for each: sessions that expire are renewed by themselves."""
+"""A self-renewing session for the command-line clients, and the formatting of its request outcomes."""
 
 from collections.abc import Callable
 from typing import Any
@@ -14,27 +14,27 @@ from paxos_twisted_client.session import OK, REFUSED, Request
 _log = Logger()
 
 EXIT_OK, EXIT_FAILED, EXIT_USAGE, EXIT_UNKNOWN = 0, 1, 2, 4
-"""Exit codes of all our programs: done; refused; wrong arguments; no answer in time, or outcome unknown."""
+"""Exit codes for success, rejection, invalid arguments, and a timeout or unknown outcome."""
 
 
 class Teller:
-    """A session that lives as long as the program."""
+    """A session that is replaced transparently when it expires."""
 
     def __init__(self, pool: Pool) -> None:
         self._pool = pool
         self._session = pool.session()
 
     async def execute(self, op: Any) -> Request:
-        """Send one operation and wait for its end."""
+        """Send an operation and return the completed request, whatever its outcome."""
         request = await self._session.call(op)
         if self._session.is_expired:
             self._session = self._pool.renew(self._session)
-            if request.outcome == REFUSED:  # certainly not applied: no harm in asking again under a new name
+            if request.outcome == REFUSED:  # Not applied, so the new session can safely retry.
                 request = await self._session.call(op)
         return request
 
     def execute_soon(self, op: Any, on_done: Callable[[Request], object]) -> None:
-        """Send one operation and call `on_done` at its end. Several may be under way."""
+        """Send an operation without waiting, and call `on_done` with the completed request."""
         Deferred.fromCoroutine(self.execute(op)).addCallback(on_done).addErrback(_log_failure)
 
 
@@ -43,7 +43,7 @@ def _log_failure(failure: Any) -> None:
 
 
 def exit_code(side: ClientSide, request: Request) -> int:
-    """How a program that made only this request ends."""
+    """Return the process exit code for a completed request."""
     if request.outcome == OK:
         return EXIT_OK if side.did(request.op, request.result) else EXIT_FAILED
     if request.outcome == REFUSED and request.reason not in {"timeout", "overloaded", "disk-full"}:
@@ -52,7 +52,7 @@ def exit_code(side: ClientSide, request: Request) -> int:
 
 
 def sentence(side: ClientSide, request: Request) -> str:
-    """The outcome for people."""
+    """Return a human-readable description of a completed request's outcome."""
     if request.outcome == OK:
         return side.say(request.op, request.result)
     if request.outcome == REFUSED:
@@ -61,7 +61,7 @@ def sentence(side: ClientSide, request: Request) -> str:
 
 
 def as_json(side: ClientSide, request: Request, node: str) -> dict[str, Any]:
-    """The outcome for programs."""
+    """Convert a completed request to the object printed by `--output json`."""
     said: dict[str, Any] = {"outcome": request.outcome, "op": side.op_json(request.op)}
     if request.outcome == OK:
         said["result"] = side.result_json(request.result)

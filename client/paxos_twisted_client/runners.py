@@ -1,8 +1,8 @@
-"""Three ways to call: wait for the result, await it in asyncio, or await it in Twisted. Each call is written once.
+"""Adapters that expose one implementation of each client method to blocking, asyncio and Twisted callers.
 
-A call is a coroutine that runs in a Twisted reactor. Programs without one get a reactor in a daemon thread, the same
-for all their clients. It is no global one (`twisted.internet.reactor`), so it is in nobody's way: a program may run
-Twisted besides, or install what it likes. Between the threads go a function and its outcome, nothing else.
+Every method is a coroutine that runs in a Twisted reactor. Blocking and asyncio clients share one reactor in a daemon
+thread. It is not installed as `twisted.internet.reactor`, so the program remains free to run its own. Only callables
+and their outcomes cross between threads.
 """
 
 import asyncio
@@ -25,12 +25,14 @@ T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
 Work = Callable[[], Awaitable[T]]
-"""Something to do in the reactor."""
+"""An asynchronous function to run in the reactor."""
 
 
 class Crossing:
-    """Calls that one thread asks another one to make. Many are made by one wake-up: each lets go of the interpreter's
-    lock, and it takes milliseconds to get that back from a busy thread."""
+    """A queue of calls to run in another thread.
+
+    Wakeups are coalesced because each one releases the GIL, which can take milliseconds to regain from a busy thread.
+    """
 
     def __init__(self, wake: Callable[[Callable[[], None]], object]) -> None:
         self._wake = wake
@@ -38,35 +40,41 @@ class Crossing:
         self._is_woken = False
 
     def call(self, function: Callable[[], object]) -> None:
-        """Have a call made, in the order in which they are asked for."""
+        """Schedule `function` in the target thread, in FIFO order."""
         self._calls.append(function)
         if not self._is_woken:
             self._is_woken = True
             self._wake(self._make)
 
     def _make(self) -> None:
-        self._is_woken = False  # first, so that whoever comes from now on wakes us again
+        self._is_woken = False  # Clear the flag before draining, so that no wakeup is lost.
         while self._calls:
             self._calls.popleft()()
 
 
 class Background:
-    """A reactor in a daemon thread, which runs until the process ends."""
+    """A reactor that runs in a daemon thread until the process exits."""
 
     def __init__(self) -> None:
         self.reactor = create_reactor()
-        self.reactor.seconds = time.monotonic  # see `paxos_twisted.common.clock`
+        self.reactor.seconds = time.monotonic  # Keep timers independent of wall-clock changes.
         self._crossing = Crossing(self.reactor.callFromThread)
         self._process = os.getpid()
         loop = threading.Thread(target=self.reactor.run, args=(False,), name="paxos-twisted client", daemon=True)
         loop.start()
 
     def start(self, work: Work[T], tell: Callable[[Any, BaseException | None], object]) -> Callable[[], None]:
-        """Do the work there, and tell its result or its error, there. Returns what ends it early; what it has sent by
-        then may still be done.
+        """Run a task in the reactor thread.
+
+        Args:
+            task: The function to run.
+            on_done: Called in the reactor thread with (result, None) or (None, exception).
+
+        Returns:
+            A function that cancels the task. Requests that were already sent may still be applied.
 
         Raises:
-            RuntimeError: the thread stayed behind when this process was forked.
+            RuntimeError: The process has forked, so the thread no longer exists.
         """
         if os.getpid() != self._process:
             raise RuntimeError("this client was opened before the process was forked; open another one")
@@ -88,7 +96,7 @@ _one = cache(Background)
 
 
 def background() -> Background:
-    """The one of this process, made when it is needed first."""
+    """Return the process-wide reactor thread, starting it on first use."""
     with _lock:
         return _one()
 
@@ -102,14 +110,14 @@ os.register_at_fork(before=_lock.acquire, after_in_parent=_lock.release, after_i
 
 
 class Blocking:
-    """A call returns when it has ended. It may be made from any thread."""
+    """A runner that blocks the caller until the result is available. It can be used from any thread."""
 
     def __init__(self) -> None:
         self._background = background()
         self.reactor = self._background.reactor
 
     def run(self, work: Work[T]) -> T:
-        """Wait for the outcome."""
+        """Run `task` and return its result, canceling it on `KeyboardInterrupt`."""
         future: concurrent.futures.Future[T] = concurrent.futures.Future()
         end = self._background.start(work, partial(_end, future))
         try:
@@ -119,7 +127,7 @@ class Blocking:
             raise
 
     def each(self, items: AsyncIterator[T]) -> Iterator[T]:
-        """Wait for each item."""
+        """Adapt an asynchronous iterator to a blocking one."""
         while True:
             try:
                 yield self.run(items.__anext__)
@@ -128,7 +136,7 @@ class Blocking:
 
 
 class InAsyncio:
-    """A call is awaited in asyncio, in the loop in which the client was opened."""
+    """A runner for the asyncio event loop in which the client was opened."""
 
     def __init__(self) -> None:
         self._background = background()
@@ -137,7 +145,7 @@ class InAsyncio:
         self._crossing = Crossing(self._loop.call_soon_threadsafe)
 
     async def run(self, work: Work[T]) -> T:
-        """Await the outcome."""
+        """Run `task` in the reactor thread and return its result, propagating cancellation."""
         future: asyncio.Future[T] = self._loop.create_future()
         end = self._background.start(
             work, lambda result, error: self._crossing.call(lambda: _end(future, result, error))
@@ -149,7 +157,7 @@ class InAsyncio:
             raise
 
     async def each(self, items: AsyncIterator[T]) -> AsyncIterator[T]:
-        """Await each item."""
+        """Yield the items of an iterator that runs in the reactor thread."""
         while True:
             try:
                 item = await self.run(items.__anext__)
@@ -159,17 +167,17 @@ class InAsyncio:
 
 
 class InTwisted:
-    """A call returns a Deferred. All happens in the program's own reactor, without threads."""
+    """A runner that uses the caller's reactor and returns Deferreds, with no extra thread."""
 
     def __init__(self, reactor: Any) -> None:
         self.reactor = reactor
 
     def run(self, work: Work[T]) -> "Deferred[T]":
-        """Begin at once."""
+        """Start `task` immediately and return a Deferred for its result."""
         return Deferred.fromCoroutine(_await(work))
 
     def each(self, items: AsyncIterator[T]) -> AsyncIterator[T]:
-        """As they are."""
+        """Return `items` unchanged."""
         return items
 
 
@@ -177,14 +185,14 @@ Way = TypeVar("Way", Blocking, InAsyncio, InTwisted)
 
 
 class Client(Protocol[T_co]):
-    """What can be called in the way that its type says."""
+    """An object whose runner type determines the return types of its methods."""
 
     @property
     def way(self) -> T_co: ...
 
 
-class Call(Protocol[P, T_co]):  # type: ignore[misc]  # a Deferred's type is invariant, though all of ours are only read
-    """A method whose result comes in the way of its client."""
+class Call(Protocol[P, T_co]):  # type: ignore[misc]  # Deferred is invariant, but these Deferreds are only read.
+    """A method that returns a value, a coroutine or a Deferred, depending on the client's runner."""
 
     @overload
     def __get__(self, client: Client[Blocking], kind: Any = None) -> Callable[P, T_co]: ...
@@ -195,7 +203,7 @@ class Call(Protocol[P, T_co]):  # type: ignore[misc]  # a Deferred's type is inv
 
 
 class Stream(Protocol[P, T_co]):
-    """A method whose items come in the way of its client: `for` or `async for`."""
+    """A method that returns a blocking or asynchronous iterator, depending on the client's runner."""
 
     @overload
     def __get__(self, client: Client[Blocking], kind: Any = None) -> Callable[P, Iterator[T_co]]: ...
@@ -206,7 +214,7 @@ class Stream(Protocol[P, T_co]):
 
 
 def call(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Call[P, T]:
-    """Let a coroutine be called in each of the three ways."""
+    """Decorate a coroutine method so that it runs through the client's runner."""
 
     @wraps(method)
     def begin(client: Any, *arguments: P.args, **named: P.kwargs) -> Any:
@@ -216,7 +224,7 @@ def call(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Call[
 
 
 def stream(method: Callable[Concatenate[Any, P], AsyncIterator[T]]) -> Stream[P, T]:
-    """The same for an asynchronous generator."""
+    """Decorate an asynchronous generator method so that it is iterated through the client's runner."""
 
     @wraps(method)
     def begin(client: Any, *arguments: P.args, **named: P.kwargs) -> Any:
@@ -226,12 +234,12 @@ def stream(method: Callable[Concatenate[Any, P], AsyncIterator[T]]) -> Stream[P,
 
 
 def _short(error: BaseException) -> BaseException:
-    """Of a call that was not done people want to see where they made it, not how we found out."""
+    """Remove library frames from a request error, so that its traceback points to the call site."""
     return error.with_traceback(None) if isinstance(error, Refused | Unknown) else error
 
 
 def _end(future: Any, result: Any, error: BaseException | None) -> None:
-    if future.done():  # cancelled meanwhile
+    if future.done():  # The caller canceled it.
         return
     if error is None:
         future.set_result(result)

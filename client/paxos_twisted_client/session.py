@@ -1,13 +1,14 @@
-"""A client session: numbered requests, each with exactly one of three ends. [Raft dissertation, 6.3]
+"""Client sessions, which number requests so that the cluster can deduplicate retries. [Raft dissertation, 6.3]
 
-A request ends as
-- `OK`: a node answered it. The application's result may still be "not enough funds".
-- `REFUSED`: it certainly was not applied, and never will be.
-- `UNKNOWN`: it may or may not have been applied, or be applied later.
+Every request completes with exactly one outcome:
 
-How do we know the difference when time runs out? A request is *in doubt* from the moment on which a copy of it was sent
-and not accounted for: its connection ended, or the node said `Unknown`. A copy that was answered by `Redirect`,
-`NoLeader` or a refusal was not applied. A request that was never in doubt and has no copy under way was not applied.
+- `OK`: a node returned a result, which may itself be an application error such as insufficient funds.
+- `REFUSED`: the request was not applied and never will be.
+- `UNKNOWN`: the request may have been applied, or may still be.
+
+A request is *in doubt* once any attempt is unaccounted for, because its connection was lost or the node reported an
+unknown outcome. An attempt answered by `Redirect`, `NoLeader` or a rejection was not applied. On timeout, a request
+that was never in doubt and has no attempt in flight is therefore `REFUSED`.
 """
 
 from bisect import insort
@@ -42,11 +43,11 @@ _seq_of = attrgetter("seq")
 
 
 class WindowFullError(Exception):
-    """The session has as many unanswered requests as it may have; submit again after one has ended."""
+    """The session's request window is full. Retry after the oldest request completes."""
 
 
 class Request:
-    """One request from `Session.submit` to its end."""
+    """The state of one request, from `Session.submit` until it completes."""
 
     __slots__ = (
         "attempts",
@@ -83,62 +84,67 @@ class Request:
         self.finished_ns = 0
         self.outcome: Outcome | None = None
         self.result: Any = None
-        """The application's result, when `outcome` is "ok"."""
+        """The application's result, if `outcome` is `OK`."""
         self.reason = ""
-        """One word, when it is not: see `paxos_twisted.protocol.client.Refused`; or timeout, closed."""
+        """The error code for other outcomes: a node's rejection reason, "timeout", "rejected" or "closed"."""
         self.text = ""
-        """The same for people."""
-        self.attempts = 0  # copies sent
-        self.holds = 0  # times that a node asked us to repeat it later
-        self.in_doubt = False  # a copy was sent and not accounted for; never goes back to False
-        self.command: Command[Any] | Series[Any] | None = None  # made once: all copies are the same; None: a read
-        self.via: NodeConnection | None = None  # where a copy is under way that is not yet accounted for
+        """The human-readable error message."""
+        self.attempts = 0
+        self.holds = 0  # Number of retryable rejections.
+        self.in_doubt = False  # An attempt is unaccounted for. Never reset.
+        # Built once, so that all attempts are identical. None for reads that bypass the log.
+        self.command: Command[Any] | Series[Any] | None = None
+        self.via: NodeConnection | None = None  # Set while an attempt is in flight.
         self.sent_ns = 0
 
 
 class Session:
-    """One client id and its numbered requests, many of which may be unanswered. Made by `Pool.session`.
+    """A client ID and its pipelined requests. Create one with `Pool.open_session`.
 
-    The id is drawn when the session is made; its `birth` is what the first node that welcomes us has applied, and no
-    request leaves before. That is what the replicated session table needs: birth lies before the first command.
-    Requests that are unanswered at the same time may be applied in any order.
+    `session_start` is the last applied slot that a node reported in its handshake, before the first command was sent.
+    The replicated session table relies on that slot preceding the command. Requests that are pending at the same time
+    may be applied in any order.
     """
 
     def __init__(self, pool: "Pool", reactor: Clock, rng: Random) -> None:
         self.client = session_id(pool.user, rng.randint(1, CLIENT_ID_MAX))
         self.birth: int | None = None
-        self.is_expired = False  # the cluster has forgotten this session: open another one
-        self.strays = 0  # replies about requests that have ended or were repeated elsewhere: ignored
+        self.is_expired = False  # The cluster has expired this session; the caller must open a new one.
+        self.strays = 0  # Ignored replies to completed or rerouted requests.
         self._pool = pool
         self._reactor = reactor
         self._patience = pool.patience
         self._rng = rng
         self._now_ns = pool.now_ns
-        self._outstanding: dict[int, Request] = {}  # submitted and not ended, the oldest first
+        self._outstanding: dict[int, Request] = {}  # Pending requests by seq, oldest first.
         self._is_closed = False
         self._next_seq = 1
-        self._unsent: deque[Request] = deque()  # the oldest first; may hold some that have ended meanwhile
-        self._held: list[Request] = []  # to be sent when `_hold_timer` fires
+        self._unsent: deque[Request] = deque()  # Oldest first; may include completed requests.
+        self._held: list[Request] = []  # Resent when `_backoff_timer` fires.
         self._hold_timer: DelayedCall | None = None
         self._age_timer: DelayedCall | None = None
 
-    # From the program.
+    # Public interface
 
     @property
     def outstanding(self) -> int:
-        """Requests that have not ended."""
+        """The number of pending requests."""
         return len(self._outstanding)
 
     def submit(self, op: Any, on_done: Callable[[Request], None], started_ns: int | None = None) -> Request:
-        """Send `op` and call `on_done(request)` at its end; never during this call.
+        """Send an operation, retrying until it completes or times out.
 
-        A tuple of operations is a series: they are applied in order with nothing between them, and the result is a
-        tuple, too. It leaves when every older request of this session has ended.
+        Args:
+            op: An operation, or a tuple of operations to apply consecutively as a batch. A batch is sent only after all
+                earlier requests have completed, and its result is a tuple.
+            on_done: Called with the request when it completes, never from within this call.
+            started_ns: The time at which the request was due, for open-loop latency measurement. The default is now.
 
-        `started_ns` is when the request should have been made, for measuring what the user would have seen.
+        Returns:
+            The pending request.
 
         Raises:
-            WindowFullError: too many requests have not ended, or the oldest one has not for too long.
+            WindowFullError: The request would be `OUTSTANDING_MAX` or more ahead of the oldest pending one.
         """
         assert not self._is_closed
         seq, outstanding = self._next_seq, self._outstanding
@@ -159,25 +165,28 @@ class Session:
         return request
 
     def call(self, op: Any) -> "Deferred[Request]":
-        """Like `submit`, for programs that are not in a hurry: fires with the request at its end, whatever the end.
+        """Send an operation like `submit`, with the convenience and overhead of a Deferred.
+
+        Returns:
+            A Deferred that fires with the completed request, whatever its outcome.
 
         Raises:
-            WindowFullError: as `submit`.
+            WindowFullError: The request window is full.
         """
         done: Deferred[Request] = Deferred()
         self.submit(op, done.callback)
         return done
 
     def close(self) -> None:
-        """Forget the session. Requests that have not ended end as refused or unknown now. Nothing may be submitted."""
+        """Fail all pending requests and remove the session from its pool. It cannot be used afterward."""
         self._is_closed = True
         self.end_all("closed", "the client was closed")
         self._pool.forget(self)
 
-    # From the pool.
+    # Called by the pool
 
     def belong_to(self, user: int) -> None:
-        """The nodes know us by this number: the id must say so. A session that has asked for something has expired."""
+        """Embed `user_id` in the client ID, or expire the session if it has already been used under another user."""
         if user_of(self.client) == user:
             return
         if self.birth is None and not any(request.attempts for request in self._outstanding.values()):
@@ -189,7 +198,7 @@ class Session:
             self.end_all("expired", "the nodes take us for another user than before")
 
     def pump(self) -> None:
-        """Send what waits, if there is a node to send it to."""
+        """Send queued requests as far as the window allows, or start leader discovery if there is no connection."""
         unsent = self._unsent
         while unsent and unsent[0].outcome is not None:
             unsent.popleft()
@@ -207,12 +216,12 @@ class Session:
             unsent.popleft()
 
     def waits_since_ns(self, connection: NodeConnection) -> int | None:
-        """When the oldest request was sent that waits for its reply there; None: none does."""
+        """Return the send time of the oldest request in flight on `connection`, or None if there is none."""
         sent_ns = (request.sent_ns for request in self._outstanding.values() if request.via is connection)
         return min(sent_ns, default=None)
 
     def on_lost(self, connection: NodeConnection) -> None:
-        """Every copy under way there is in doubt and has to be repeated."""
+        """Mark the requests in flight on `connection` as in doubt and requeue them."""
         again = [request for request in self._outstanding.values() if request.via is connection]
         for request in again:
             request.via = None
@@ -220,26 +229,26 @@ class Session:
             self._put_back(request)
 
     def end_all(self, reason: str, text: str) -> None:
-        """End every request, as refused if it certainly was not applied."""
+        """Complete every pending request as `REFUSED`, or as `UNKNOWN` if it may have been applied."""
         for timer in (self._hold_timer, self._age_timer):
             if timer is not None:
                 timer.cancel()
         self._hold_timer = self._age_timer = None
         self._unsent.clear()
         self._held.clear()
-        for request in list(self._outstanding.values()):  # last: callbacks may submit again
+        for request in list(self._outstanding.values()):  # Do this last, because callbacks may submit requests.
             self._end_without_answer(request, reason, text)
 
-    # From a connection.
+    # Replies
 
     def end(self, seq: int, result: Any, outcome: Outcome = OK) -> None:
-        """A request has its answer, whichever copy of it; or will have none.
+        """Complete request `seq` and invoke its callback. A result from any attempt is accepted.
 
         Raises:
-            msgspec.ValidationError: the answer does not fit the request, which goes on.
+            msgspec.ValidationError: A batch result does not match the request, which stays pending.
         """
         request = self._outstanding.get(seq)
-        if request is None or (outcome == OK and not request.attempts):  # nobody can have answered what was not sent
+        if request is None or (outcome == OK and not request.attempts):  # An unsent request cannot have a result.
             self.strays += 1
             return
         if type(request.op) is tuple and outcome == OK:
@@ -251,13 +260,13 @@ class Session:
         try:
             request.on_done(request)
         except Exception:
-            # The connection and the other requests have no part in the program's mistake.
+            # A faulty callback must not affect the connection or other requests.
             _log.failure("the callback of request {seq} failed", seq=seq)
         if self._unsent:
-            self.pump()  # the window has moved
+            self.pump()  # The window may have advanced.
 
     def on_reply(self, connection: NodeConnection, reply: Refused | Redirect | NoLeader | Unknown) -> bool:
-        """Anything but an answer. Returns whether it was about a copy that is under way there."""
+        """Handle a reply without a result, and return whether it matched an attempt in flight on `connection`."""
         request = self._outstanding.get(reply.seq)
         if request is None or request.via is not connection:
             self.strays += 1
@@ -271,11 +280,13 @@ class Session:
         self._put_back(request)
         return True
 
-    # Inside.
+    # Internals
 
     def _send(self, connection: NodeConnection, request: Request, oldest: int, now_ns: int) -> bool:
-        """Send a copy, unless the connection or the window have no room for it. `oldest` is the first request that has
-        not ended; a series waits until it is the oldest itself."""
+        """Send one attempt, or return False if the connection is paused or the window is full.
+
+        `oldest` is the lowest pending sequence number. A batch is sent only when it is the oldest request.
+        """
         seq, op = request.seq, request.op
         is_series = type(op) is tuple
         if connection.is_paused or seq >= oldest + (1 if is_series else connection.window):
@@ -302,7 +313,7 @@ class Session:
         return True
 
     def _put_back(self, request: Request) -> None:
-        """Send it again, before all younger ones: they may have to wait for it, see `_send`."""
+        """Queue a request for resending in sequence order, because later requests may be waiting for it."""
         insort(self._unsent, request, key=_seq_of)
 
     def _on_refused(self, request: Request, reply: Refused) -> None:
@@ -312,7 +323,7 @@ class Session:
             self._end_without_answer(request, reply.reason, reply.text)
             return
         request.holds += 1
-        request.reason, request.text = reply.reason, visible(reply.text)  # said to the user if time runs out
+        request.reason, request.text = reply.reason, visible(reply.text)  # Reported if the request times out.
         self._held.append(request)
         if self._hold_timer is None:
             patience = self._patience
@@ -327,7 +338,7 @@ class Session:
         self.pump()
 
     def _check_ages(self) -> None:
-        """End what is too old; repeat what a talking node has left unanswered for long (it may have been lost)."""
+        """Fail timed-out requests, and resend those that appear to have been lost on an active connection."""
         self._age_timer = None
         now_ns = self._now_ns()
         patience = self._patience
@@ -353,7 +364,7 @@ class Session:
             self._age_timer = self._reactor.callLater(self._age_check_s(), self._check_ages)
 
     def _age_check_s(self) -> float:
-        """Until the oldest request is too old, but soon enough for repeating lost ones."""
+        """Return the time until the oldest request times out, capped at the read timeout to allow for resends."""
         check_s = self._patience.read_s
         oldest = next(iter(self._outstanding.values()), None)
         if oldest is not None:

@@ -1,7 +1,7 @@
-"""A feed: the events of one topic, each once and in order, from whichever node the pool uses.
+"""Topic subscriptions that deliver each event once and in order.
 
-The position is the client's: it asks every node that it comes to for the events from there on. So a failover costs no
-event and repeats none, and a node that has not applied them yet tells them when it has.
+The client tracks its position and resubscribes from there on each new connection, so a failover neither loses nor
+duplicates events. A lagging node sends the events once it has applied them.
 """
 
 from collections.abc import Callable, Sequence
@@ -17,13 +17,13 @@ if TYPE_CHECKING:
     from paxos_twisted_client.pool import Pool
 
 PROBE_S: Final = 2.0
-"""A node that has told no events for so long is asked whether it is still there; the read timeout watches over that."""
+"""Idle time after which the subscription is resent as a liveness probe, subject to the read timeout."""
 
 _log = Logger()
 
 
 class Feed:
-    """Made by `Pool.follow`."""
+    """A subscription to one topic. Create one with `Pool.subscribe`."""
 
     def __init__(
         self,
@@ -36,22 +36,22 @@ class Feed:
     ) -> None:
         self.topic = topic
         self.position = start
-        """Of the next event; negative until the first answer: counted from the end."""
+        """The position of the next event. Before the first reply it may be negative, counting from the end."""
         self.connection: NodeConnection | None = None
-        """Over which it is followed now."""
+        """The connection that currently carries the subscription."""
         self.is_closed = False
         self._pool = pool
         self._reactor = reactor
         self._on_events = on_events
         self._on_gap = on_gap
-        self._asked_ns: int | None = None  # when, if the node has not answered yet
+        self._asked_ns: int | None = None  # Send time of the unanswered subscribe request, if any.
         self._has_begun = False
         self._probe: DelayedCall | None = None
 
-    # From the program
+    # Public interface
 
     def close(self) -> None:
-        """No more events."""
+        """Unsubscribe and stop delivering events."""
         if self.is_closed:
             return
         self.is_closed = True
@@ -63,10 +63,10 @@ class Feed:
         if connection is not None and connection.is_open:
             connection.send(Unfollow(self.topic))
 
-    # From the pool
+    # Called by the pool
 
     def pump(self) -> None:
-        """Follow over the connection in use, if that is another one than before."""
+        """Move the subscription to the pool's current connection if that has changed."""
         connection = self._pool.current
         if connection is None or connection is self.connection or self.is_closed:
             return
@@ -75,14 +75,14 @@ class Feed:
         self._ask()
 
     def on_lost(self, connection: NodeConnection) -> None:
-        """A connection has ended."""
+        """Detach from `connection` if it carries this subscription."""
         if connection is self.connection:
             self._asked_ns = None
             self._stop_probe()
             self.connection = None
 
     def take(self, events: Events[Any]) -> None:
-        """What the node in use tells."""
+        """Deliver new events, skipping duplicates and reporting evicted positions."""
         was_asked = self._asked_ns is not None
         self._asked_ns = None
         first, told = events.first, events.events
@@ -94,7 +94,7 @@ class Feed:
             if self._on_gap is not None:
                 self._call(self._on_gap, gap, events.kept)
         skip = self.position - first
-        if skip < 0:  # a message was lost on the way: a node tells everything in order
+        if skip < 0:  # Nodes send events in order, so a message was lost.
             self._ask()
             return
         fresh = told[skip:]
@@ -106,16 +106,16 @@ class Feed:
             self._watch()
 
     def waits_since_ns(self, connection: NodeConnection) -> int | None:
-        """When that node was asked for events, if it has not answered yet."""
+        """Return the send time of the unanswered subscribe request on `connection`, or None."""
         return self._asked_ns if connection is self.connection else None
 
-    # Inside
+    # Internals
 
     def _call(self, function: Callable[..., None], *arguments: Any) -> None:
         try:
             function(*arguments)
         except Exception:
-            # The connection and the other feeds have no part in the program's mistake.
+            # A faulty callback must not affect the connection or other subscriptions.
             _log.failure("the callback of the feed of {topic} failed", topic=self.topic)
 
     def _ask(self) -> None:
@@ -136,7 +136,7 @@ class Feed:
         self._probe = None
         if self.connection is None:
             return
-        self._asked_ns = None  # the wish or its answer was lost: ask once more
+        self._asked_ns = None  # Resend even if a request is pending, since it or its reply may have been lost.
         self._ask()
 
     def _stop_probe(self) -> None:

@@ -1,4 +1,4 @@
-"""Events of a topic, one after the other, for whoever takes them in their own time."""
+"""A pull-based iterator over a topic's events."""
 
 from collections.abc import AsyncIterator, Sequence
 from typing import Any
@@ -9,10 +9,18 @@ from paxos_twisted_client.pool import Pool
 
 
 async def follow(pool: Pool, topic: str, start: int) -> AsyncIterator[tuple[int, Any]]:
-    """Positions and events, without end. The next ones are asked for when all are taken, so none pile up here.
+    """Iterate over a topic indefinitely, fetching more events only after the previous ones are consumed.
+
+    Args:
+        pool: The connection pool.
+        topic: The topic to read.
+        start: The position of the first event. Negative values count from the end.
+
+    Yields:
+        (position, event) pairs, in order.
 
     Raises:
-        ValueError: this client follows the topic already.
+        ValueError: The pool is already subscribed to the topic.
     """
     while True:
         if topic in pool.feeds:

@@ -1,8 +1,10 @@
 #!/usr/bin/env python3
-"""Our engines, judged like any other program: paxoscluster judge "examples/maelstrom/engine.py epaxos" -w lin-kv
+"""A Maelstrom node built on one of the consensus engines: multipaxos, epaxos or primary-backup.
 
-There are multipaxos, epaxos and primary-backup. The engine decides. This program does the rest: it reads messages,
-writes the log *before* it sends what depends on it, applies what is decided, and answers.
+    paxoscluster maelstrom "examples/maelstrom/engine.py epaxos" -w lin-kv
+
+The engine performs no I/O. This program reads messages, makes log records durable *before* sending the messages that
+depend on them, applies decided commands and replies to clients.
 """
 
 import os
@@ -32,13 +34,15 @@ read_commands = msgspec.msgpack.Decoder(list[Command[KvOp] | Barrier | None]).de
 
 
 class Node:
+    """A key-value store replica that drives a consensus engine."""
+
     def __init__(self, name, names):
         self.name = name
         self.store = KeyValueStore()
-        self.waiting = {}  # requests that this node has proposed, and must answer
-        self.log = open("log.jsonl", "a+b", buffering=0)  # noqa: SIM115 - it stays open
+        self.waiting = {}  # Requests that this node has proposed and must reply to.
+        self.log = open("log.jsonl", "a+b", buffering=0)  # noqa: SIM115 - open until the process exits
         self.log.seek(0)
-        written = [line for line in self.log if line.endswith(b"\n")]  # a crash may leave half a line
+        written = [line for line in self.log if line.endswith(b"\n")]  # A crash can leave a partial last line.
         self.log.truncate(sum(map(len, written)))
         records = [record for line in written for record in read_records(line)]
         ids = [int(one[1:]) for one in names]
@@ -66,7 +70,7 @@ class Node:
             self.send(src, type="error", code=11, text="there is no leader", in_reply_to=body["msg_id"])
 
     def work(self):
-        """Do what the engine wants done."""
+        """Advance the engine's clock and process its output."""
         self.engine.on_tick(int(time.monotonic() * 1000))
         while not (out := self.engine.take_output()).is_empty() or out.is_partial:
             self.say(out.sends)
@@ -90,7 +94,7 @@ class Node:
                 self.send(f"n{receiver}", type=type(message).__name__, text=text, engine=message)
 
     def apply(self, command):
-        """The same on all nodes, in the same order."""
+        """Apply a decided command, and reply if this node proposed it."""
         result = self.store.apply(command.op, command.client)
         if command.client in self.waiting:
             src, body = self.waiting.pop(command.client)

@@ -1,7 +1,9 @@
 #!/usr/bin/env python3
-"""A wrong store: paxoscluster judge examples/maelstrom/stale_read.py -w lin-kv
+"""A deliberately broken key-value store that serves stale reads.
 
-n1 does all writes, and copies them to the others. But each node answers reads from its own copy, which may be old.
+    paxoscluster maelstrom examples/maelstrom/stale_read.py -w lin-kv
+
+Node n1 handles all writes and replicates them asynchronously, but every node serves reads from its local copy.
 """
 
 import json

@@ -1,5 +1,7 @@
-"""The properties that every experiment must show, each with its verdict. What nodes say of each other when all is quiet
-is judged in `paxos_twisted.admin.consistency_check`."""
+"""Checks of the properties that experiments must satisfy.
+
+Consistency between quiescent nodes is checked in `paxos_twisted.admin.consistency_check`.
+"""
 
 import math
 from collections.abc import Collection, Sequence
@@ -12,15 +14,15 @@ from paxos_twisted_lab.report.model import Scenario
 
 
 class Counts(NamedTuple):
-    """What clients know of commands that take slots."""
+    """Client-side counts of the commands that go through the log."""
 
     answered: int
     maybe: int
-    """So many more may have taken effect: those with an unknown outcome, and reads that were repeated."""
+    """Number of additional commands that may have been applied: unknown outcomes and retried reads."""
 
 
 def answered_all(answered: int, wanted: int, refused: int, unknown: int) -> Check:
-    """Whether every request was answered."""
+    """Check that every request completed successfully."""
     text = f"{answered:,} of {wanted:,}"
     if answered != wanted:
         text += f"; {refused:,} refused, {unknown:,} unknown"
@@ -28,14 +30,17 @@ def answered_all(answered: int, wanted: int, refused: int, unknown: int) -> Chec
 
 
 def linearizable(verdict: Verdict, operations: int, clients: int, why: Sequence[str]) -> Check:
-    """Whether one correct application could have given these answers."""
+    """Convert a linearizability verdict to a `CheckResult`."""
     text = "\n".join(why) or f"{operations:,} operations of {clients} clients"
     return Check("what clients saw is linearizable", verdict, text)
 
 
 def took_effect_once(before: Statuses, after: Statuses, counts: Counts) -> Check:
-    """Whether each node has executed what was answered, and nothing twice. Where nodes propose commands of their own,
-    as at the end of an auction, there may be more."""
+    """Check that each node's count of applied commands matches the count that clients observed.
+
+    The upper bound is skipped for applications whose nodes propose commands themselves, for example to close an
+    auction.
+    """
     name = "each request took effect once"
     grown = growth(before, after)
     if not grown:
@@ -51,7 +56,7 @@ def took_effect_once(before: Statuses, after: Statuses, counts: Counts) -> Check
 
 
 def took_one_slot(before: Statuses, after: Statuses, answered: int) -> Check:
-    """Whether the log grew by exactly what clients have asked for: so it is where nothing goes wrong."""
+    """Check that the log grew by exactly one slot per write, as it should in a run without faults."""
     slots = {
         now.applied - then.applied
         for node, now in after.items()
@@ -62,7 +67,7 @@ def took_one_slot(before: Statuses, after: Statuses, answered: int) -> Check:
 
 
 def growth(before: Statuses, after: Statuses) -> dict[int, int]:
-    """How many commands have taken effect on each node meanwhile, if none of them came with a snapshot."""
+    """Return the number of commands that each node applied, omitting nodes that loaded a newer snapshot."""
     pairs = [(before.get(node), now) for node, now in after.items()]
     return {
         now.node: now.commands.applied - then.commands.applied
@@ -73,7 +78,7 @@ def growth(before: Statuses, after: Statuses) -> dict[int, int]:
 
 
 def no_worse_than(scene: Scenario, median_ms: float | None, worst_ms: float | None, changes: int | None) -> list[Check]:
-    """Whether clients waited no longer than promised, and leadership moved no more often."""
+    """Check outage durations and the number of leader changes against the limits that are not None."""
     moved = sum(strike.leader_changed for strike in scene.strikes)
     seen = (
         ("median wait", scene.median_ms, median_ms, " ms"),
@@ -92,8 +97,11 @@ def no_worse_than(scene: Scenario, median_ms: float | None, worst_ms: float | No
 
 
 def led_as_expected(before: Statuses, after: Statuses, struck: Collection[int], least: int, most: int) -> Check:
-    """Whether leadership moved as often as expected, by the word of nodes that ran on and were left alone: one
-    that is cut off loses sight of its leader, and finds it again."""
+    """Check that the number of leader changes is within the expected range.
+
+    Restarted nodes are ignored. So are faulted nodes, unless the fault affected all nodes, because a partitioned node
+    counts rediscovering the same leader as a change.
+    """
     name = "leadership moved as expected"
     seen = [
         now.leader_changes - then.leader_changes
@@ -110,7 +118,7 @@ def led_as_expected(before: Statuses, after: Statuses, struck: Collection[int], 
 
 
 def explained(scene: Scenario) -> list[Check]:
-    """Whether the phases of each failover make up the wait that it caused."""
+    """Check that the phases of each failover account for the outage."""
     if not scene.anatomies:
         return []
     text = "; ".join(

@@ -1,14 +1,15 @@
-"""What a story is told with: begin, until, strike, mend, prove, pause, expect. The stories are in
-`lab/paxos_twisted_lab/experiments`.
+"""The scripting API for fault injection experiments.
 
-    async def story(play):
-        load = await play.begin(clients=3)
-        await play.until(lambda: load.answered >= 750)
-        blow = await play.strike("kill leader")
-        await play.mend(blow)
-        await play.prove()
+An experiment script is a coroutine function. The built-in ones are in `paxos_twisted_lab.experiments`::
 
-Whatever happens is noted in `play.run`, which the terminal, the JSON and the page are drawn from.
+    async def script(experiment):
+        load = await experiment.start(clients=3)
+        await experiment.wait_until(lambda: load.completed >= 750)
+        fault = await experiment.inject("kill-leader")
+        await experiment.heal(fault)
+        await experiment.verify()
+
+Results accumulate in `Experiment.report`, from which the terminal, JSON and HTML output is generated.
 """
 
 import contextlib
@@ -42,60 +43,60 @@ from paxos_twisted_lab.report.model import Run, Scenario, Strike
 from paxos_twisted_lab.windowed_checker import Judge
 
 SERVED_S: Final = 30.0
-"""With a majority up, clients must be served again by then: a hundred times longer than it takes."""
+"""Time within which a cluster with a quorum must serve clients again. It is about 100 times the typical value."""
 
 QUIET_S: Final = 30.0
-"""At rest all nodes hold the same within milliseconds."""
+"""Maximum time to wait for idle nodes to converge, which normally takes milliseconds."""
 
 LINKED_S: Final = 3.0
-"""A node that has returned is found again by all others within a second. Only pictures wait for it."""
+"""Maximum time to wait for all peer connections before displaying the node table."""
 
 HANDOVER_S: Final = 0.5
-"""Whom a leader hands over to is known to all by then."""
+"""Time allowed for all nodes to learn of a leadership transfer."""
 
 POLL_S: Final = 0.005
 ASK_S: Final = 0.03
-"""Between two looks at the nodes."""
+"""Interval between status requests to the nodes."""
 
 
 class Show:
-    """Where a play is watched. This one shows nothing."""
+    """An observer of an experiment's progress. The base class ignores all events."""
 
     is_detailed = False
-    """Whether it wants to see the nodes after each step."""
+    """Whether the reporter displays every step, including node statuses."""
 
     async def attach(self, load: Load) -> None:
         """Start observing the clients, before they send their first request."""
 
     def doing(self, what: str) -> contextlib.AbstractContextManager[object]:
-        """Something that takes a moment."""
+        """Return a context manager that indicates that a step is in progress."""
         return contextlib.nullcontext()
 
     def done(self, what: str, seen: str = "") -> None:
-        """A step is done."""
+        """Report a completed step."""
 
     def said(self, text: str) -> None:
-        """Something that is worth a line."""
+        """Report an informational message."""
 
     def nodes(self, name: str, statuses: Statuses) -> None:
-        """The nodes, as they say they are."""
+        """Report the status of each node."""
 
     def proved(self, title: str, play: "Play", checks: Sequence[Check]) -> None:
-        """Everything has come to rest, and was judged."""
+        """Report the results of `Experiment.verify`."""
 
     def progress(self, play: "Play") -> None:
-        """One more fault was mended."""
+        """Report that a fault has been healed."""
 
 
 class Violated(Exception):
-    """Something is not as it should be: the story ends here."""
+    """A check found a violation, which ends the experiment."""
 
 
 class Play:
-    """One story on one cluster."""
+    """One run of an experiment script against one cluster."""
 
     load: Load
-    """The clients, from `begin` on."""
+    """The clients. This attribute is set by `start`."""
 
     def __init__(self, world: World, name: str, title: str, seed: int, show: Show | None = None) -> None:
         shared = world.config.shared
@@ -110,22 +111,29 @@ class Play:
         members = [int(node) for node in world.config.members]
         self.record = Record(members, addresses, is_leaderless=self.is_leaderless, uncertainty_ns=world.uncertainty_ns)
         self.windows = 0
-        """Proofs so far."""
+        """Number of completed calls to `verify`."""
         self._began_ns = world.now_ns()
         self.before: Statuses = {}
-        """What the nodes said when the clients began."""
+        """Node statuses from just before the clients started."""
 
-    # What stories are made of
+    # Scripting API
 
     async def begin(self, clients: int = 3, keys: int = 100, first: NodeId | None = None, **about: Any) -> Load:
-        """Start the nodes, and set clients going. They have the habits of the application's users, and `keys` accounts,
-        keys, rooms or auctions; see `Load` for what else can be said about them. `first`: who is to lead."""
+        """Start the nodes, then start clients that run the application's workload.
+
+        Args:
+            clients: The number of clients.
+            keys: The number of accounts, keys, rooms or auctions to use.
+            initial_leader: The node that must be the leader at the start, or None for any node.
+            **options: Additional arguments for `Load`.
+        """
         application = self.world.config.shared.application
         count = len(self.world.config.members)
         since_ns = self.world.now_ns()
         with self.show.doing(f"Starting {count} nodes ..."):
             await self.world.up()
-            while (leader := (await self._leader())[0]) != (first or leader):  # another one may have been faster
+            # Another node may have won the first election.
+            while (leader := (await self._leader())[0]) != (first or leader):
                 await self.world.strike(Fault(HANDOVER, (leader,)))
                 await self.pause(HANDOVER_S)
         self.before = await self.world.status()
@@ -147,10 +155,10 @@ class Play:
     async def until(
         self, is_done: Callable[[], bool], timeout_s: float = 600.0, trouble: str = "still waiting"
     ) -> None:
-        """Wait until something is so.
+        """Wait until `condition` returns True.
 
         Raises:
-            ClusterError: it is not, in time.
+            ClusterError: The timeout expired.
         """
 
         async def ask() -> bool:
@@ -159,20 +167,24 @@ class Play:
         await self._until(ask, timeout_s, trouble, POLL_S)
 
     def pause(self, seconds: float) -> "Deferred[None]":
-        """Let time pass."""
+        """Return a Deferred that fires after `seconds` on the backend's clock."""
         return deferLater(self.world.clock, seconds)  # type: ignore[arg-type]
 
     def draw(self) -> str:
-        """Something to strike with, from the catalogue."""
+        """Return the name of a random fault that the backend supports."""
         return faults.draw(self.rng, self.world.config.shared.engine, lambda fault: not self.world.cannot(fault))
 
     async def strike(self, name: str, *, until_served: bool = False) -> Strike:
-        """Do what the catalogue calls `name`, and wait until every client is served again, if enough nodes are left; or
-        for as long as it stands there, unless `until_served`.
+        """Inject a fault, and wait until every client is served again if a quorum remains.
+
+        Args:
+            name: The name of the fault in `paxos_twisted_lab.faults`.
+            until_served: Wait for the clients even if the fault has its own duration. By default, this method waits for
+                that duration instead.
 
         Raises:
-            Cannot: there is no such fault, or not in this world.
-            ClusterError: clients are not served.
+            UnsupportedFaultError: The fault is unknown, or the backend does not support it.
+            ClusterError: The clients did not recover in time.
         """
         try:
             harm = faults.harm(self.world.config.shared.engine, name)
@@ -186,7 +198,7 @@ class Play:
         fault = Fault(harm.kind, victims, options)
         if why := self.world.cannot(fault):
             raise Cannot(why)
-        self.record.add_events(await self.world.events())  # a node that dies takes them with it
+        self.record.add_events(await self.world.events())  # A crash would discard the node's event log.
         blow = await self.world.strike(fault)
         before = self.load.answers()
         self.record.blows.append(blow)
@@ -207,10 +219,10 @@ class Play:
         return strike
 
     async def mend(self, strike: Strike) -> None:
-        """Undo it, and wait until all nodes are ready and every client is served.
+        """Undo a fault, and wait until the nodes are ready and every client is served.
 
         Raises:
-            ClusterError: they are not.
+            ClusterError: The cluster did not recover in time.
         """
         before, since_ns = self.load.answers(), self.world.now_ns()
         nodes = ", ".join(map(str, strike.blow.fault.nodes))
@@ -230,13 +242,14 @@ class Play:
         self.show.progress(self)
 
     async def prove(self, title: str = "What the clients were promised", *, forget: bool = False) -> None:
-        """Bring everything to rest, read it all, and judge what happened since the last time. Then go on.
+        """Pause the clients, read the whole state, check the history since the last call, and resume.
 
         Args:
-            forget: keep nothing of what was proved: for stories without end.
+            title: The heading for the results.
+            discard: Drop the collected timing data afterward, to bound memory use in long runs.
 
         Raises:
-            Violated: something is not as it should be. The world's folder holds what is known of it.
+            CheckFailedError: A check found a violation. The history is saved in the backend's directory.
         """
         load = self.load
         await load.rest()
@@ -270,11 +283,11 @@ class Play:
         load.run()
 
     async def restore(self) -> None:
-        """Back the cluster up while clients write, make a second one of the backup, and compare their states.
+        """Take a backup under load, restore it into a second cluster, and compare the state digests.
 
         Raises:
-            Violated: they differ.
-            ClusterError: it cannot be done.
+            CheckFailedError: The digests differ.
+            ClusterError: The backup or the restore failed.
         """
         with self.show.doing("Restoring a backup as a second cluster ..."):
             digests = await self.world.restored()
@@ -293,7 +306,7 @@ class Play:
                 raise Violated
 
     async def quiet(self) -> Statuses:
-        """What the running nodes say when nothing moves any more; or after a while, if that does not come."""
+        """Return the healthy nodes' statuses once they are stable, show a violation, or the timeout expires."""
         since_ns = self.world.now_ns()
         before: Statuses = {}
         while True:
@@ -310,19 +323,19 @@ class Play:
     def expect(
         self, *, median_ms: float | None = None, worst_ms: float | None = None, changes: int | None = None
     ) -> None:
-        """Note what is promised of the waits, and how often leadership may move. Nothing where nobody leads."""
+        """Check outage durations and leader changes against limits. Do nothing for a leaderless engine."""
         if not self.is_leaderless:
             self.note(no_worse_than(self.scene, median_ms, worst_ms, changes))
 
-    # For those who watch
+    # Reporting
 
     @property
     def seconds(self) -> float:
-        """Since the beginning."""
+        """Seconds since the experiment was created."""
         return self._since_s(self._began_ns)
 
     def note(self, checks: Sequence[Check]) -> None:
-        """Take checks into the report: of each name the latest, unless an earlier one was worse."""
+        """Add checks to the report. If a name is repeated, keep the check with the worse verdict."""
         known = {check.name: check for check in self.scene.checks}
         for check in checks:
             before = known.get(check.name)
@@ -334,11 +347,11 @@ class Play:
 
     @property
     def is_begun(self) -> bool:
-        """Whether clients were set going."""
+        """Whether the clients have been created."""
         return hasattr(self, "load")
 
     def finish(self) -> Run:
-        """Bring the report up to date."""
+        """Update the report and return it. This may be called more than once."""
         scene = self.scene
         if self.is_begun:
             load = self.load
@@ -358,13 +371,16 @@ class Play:
             scene.leader_changes = sum(strike.leader_changed for strike in scene.strikes)
         return self.run
 
-    # Inside
+    # Helpers
 
     def _since_s(self, time_ns: int) -> float:
         return (self.world.now_ns() - time_ns) / 1e9
 
     def _is_other(self, before: tuple[int, int], now: tuple[int, int]) -> bool:
-        """Whether leadership has moved. A primary begins an epoch also when only its backups change."""
+        """Compare two `(leader, round)` pairs.
+
+        Primary-backup ignores the round, because a new view also starts when only the backups change.
+        """
         if self.is_leaderless:
             return False
         return before[0] != now[0] if self.world.config.shared.engine == "primary-backup" else before != now
@@ -378,24 +394,27 @@ class Play:
         return (leader, *others[: count[target]])
 
     def _down(self) -> set[NodeId]:
-        """Nodes that were struck and not mended."""
+        """Return the nodes that are affected by an unhealed fault."""
         blows = [strike.blow for strike in self.scene.strikes if strike.blow.mended_ns is None]
         return {node for blow in blows for node in blow.fault.nodes}
 
     async def _keep_film(self, strike: Strike) -> None:
-        """Of the longest wait so far."""
+        """Save a recording if this fault caused the longest outage so far."""
         if strike.gap_ms >= self.scene.worst_ms:
             self.scene.film = await self.world.film() or self.scene.film
 
     async def _leader(self) -> tuple[NodeId, int]:
-        """Who leads, and its round; the running nodes must agree about it. Without leaders: any node, and 0."""
+        """Wait until the healthy nodes agree on a leader, and return its ID and round.
+
+        For a leaderless engine, return a random node and round 0.
+        """
         if self.is_leaderless:
             return self.rng.choice(self.world.config.members), 0
         found: list[tuple[NodeId, int]] = []
 
         async def is_known() -> bool:
             statuses = await self.world.status()
-            down = self._down()  # one that is cut off may take itself for the leader
+            down = self._down()  # A partitioned node may still consider itself the leader.
             asked = [status for node, status in statuses.items() if node not in down] or statuses.values()
             known = [status for status in asked if isinstance(status, NodeStatus)]
             leading = who_leads(known)
@@ -438,12 +457,12 @@ class Play:
 
 
 def verdict_first(one: Check, other: Check) -> Check:
-    """The worse one."""
+    """Return the check with the worse verdict, preferring `first` on a tie."""
     return one if verdict_of([one, other]) is one.verdict else other
 
 
 async def perform(play: Play, story: Callable[[Play], Awaitable[Any]]) -> Run:
-    """Play a story to its end, whatever happens, and return the report."""
+    """Run a script and return its report, recording cluster and load errors as failed checks."""
     name = "the story ran to its end"
     try:
         await story(play)
@@ -451,7 +470,7 @@ async def perform(play: Play, story: Callable[[Play], Awaitable[Any]]) -> Run:
     except Violated:
         pass
     except (ClusterError, LoadError) as error:
-        # Once clients were served, a cluster that does not come back to life breaks a promise.
+        # Once the cluster has started, a failure to recover is a liveness violation.
         is_broken = play.is_begun and not isinstance(error, Cannot)
         play.note([Check(name, Verdict.VIOLATION if is_broken else Verdict.UNKNOWN, str(error))])
     finally:

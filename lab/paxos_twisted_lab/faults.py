@@ -1,4 +1,4 @@
-"""The catalogue of what is done to clusters: a kind of fault, whom it hits, how often it is drawn, what to call it."""
+"""The catalog of faults: their names, kinds, targets and selection weights."""
 
 from collections.abc import Callable, Mapping, Sequence
 from random import Random
@@ -31,27 +31,27 @@ MAJORITY: Final = "majority"
 ALL: Final = "all"
 
 TURN_S: Final = 0.08
-"""The next one may be about to take over so long after the leader's death."""
+"""Approximate time from a leader crash until its successor takes over."""
 
 
 class Fault(msgspec.Struct, frozen=True):
-    """Something that can be done to nodes.
+    """A fault to inject into specific nodes.
 
-    | kind | what is done | options |
+    | Kind | Effect | Options |
     |---|---|---|
-    | `kill` | the process ends at once, as in a crash | `apart_s`: time between the first node and the others |
-    | `stop` | it is asked to end, as for a restart | |
-    | `freeze` | it does not move, and its connections stay | |
-    | `cut` | nothing reaches it, and it reaches nobody | `way`: `in` or `out`, only that |
-    | `packets` | so many of a thousand packets to and from it are lost | `lost` |
-    | `messages` | those that it sends are lost, delayed …: see `paxos_twisted.server.peers.faults` | `rules` |
-    | `handover` | it gives its leadership to another one | |
-    | `lose` | the process ends, and its disk is gone: it is replaced | |
-    | `leave` | the cluster goes on without them; later they come back as new nodes | |
-    | `clock`, `full` | it restarts with a wrong date, or a full disk | |
-    | `version` | it restarts as the next version, or goes back from it; that is not mended | |
-    | `upgrade` | one after the other they get the next version, and what is new in it begins for good | |
-    | `power` | its machine is off at once | |
+    | `KILL` | The process crashes. | `stagger_s`: delay between the first node and the rest |
+    | `STOP` | The process shuts down gracefully. | |
+    | `PAUSE` | The process is suspended, and its connections stay open. | |
+    | `PARTITION` | The node is isolated. | `direction`: `in` or `out` for a one-way partition |
+    | `PACKET_LOSS` | Packets to and from the node are dropped. | `lost`: packets per thousand |
+    | `MESSAGE_FAULT` | Peer messages are dropped or delayed. | `rules`: see `paxos_twisted.server.peers.faults` |
+    | `LEADER_TRANSFER` | The node transfers leadership. | |
+    | `DISK_LOSS` | The node crashes, loses its data and is replaced. | |
+    | `REMOVE_MEMBERS` | The nodes are removed, and later rejoin as new members. | |
+    | `CLOCK_SKEW`, `DISK_FULL` | The node runs with a skewed wall clock or a full disk. | |
+    | `VERSION_CHANGE` | The node is upgraded or rolled back. Healing does not undo this. | |
+    | `UPGRADE` | The nodes are upgraded one at a time, and the upgrade is finalized. | |
+    | `POWER_LOSS` | The host loses power. | |
     """
 
     kind: str
@@ -63,7 +63,7 @@ _WAYS: Final = {"both": "{}<->* partition", "in": "*->{} partition", "out": "{}-
 
 
 def rules_of(fault: Fault) -> Sequence[str]:
-    """What becomes of the messages of nodes, as rules of `paxos_twisted.server.peers.faults`."""
+    """Translate a fault into message fault rules for `paxos_twisted.server.peers.faults`."""
     if fault.kind == CUT:
         return [_WAYS[fault.options.get("way", "both")].format(node) for node in fault.nodes]
     rules: Sequence[str] = fault.options.get("rules", ())
@@ -71,26 +71,26 @@ def rules_of(fault: Fault) -> Sequence[str]:
 
 
 class Blow(msgspec.Struct):
-    """A fault that has struck. Times are those of `World.now_ns`."""
+    """A fault that has been injected. Timestamps come from `Backend.now_ns`."""
 
     fault: Fault
     begun_ns: int
     done_ns: int
-    """It struck between these two moments."""
+    """Time at which the injection finished. The fault took effect between `start_ns` and this time."""
     mended_ns: int | None = None
-    """When mending began."""
+    """Time at which healing started, or None if the fault is still active."""
 
 
 class Harm(NamedTuple):
-    """A fault with its victim."""
+    """A catalog entry: a kind of fault and the role of the nodes that it targets."""
 
     kind: str
     target: str
     meaning: str
     weight: int = 0
-    """How often it is drawn. What waits for the detector's delay is rare, so that a round is short."""
+    """Relative weight for random selection. Faults that wait for the failure detector are slow, so they are rare."""
     hold_s: tuple[float, float] | None = None
-    """It lasts so long, from … to, whether clients are served meanwhile or not; None: until they are."""
+    """Minimum and maximum duration, or None to keep the fault until clients are served again."""
     options: Mapping[str, Any] = {}
 
 
@@ -131,20 +131,20 @@ LEADERLESS_HARMS: Final[Mapping[str, Harm]] = {
     "cut off replica": HARMS["cut off leader"]._replace(weight=2),
     **{name: harm for name, harm in HARMS.items() if not name.endswith((LEADER, FOLLOWER))},
 }
-"""The same where no node is more than another: any one takes the leader's place."""
+"""The catalog for leaderless engines, in which a random replica stands in for the leader."""
 
 
 def harm(engine: str, name: str) -> Harm:
-    """The one that is called `name`. Where nobody leads, any node is taken for the leader."""
+    """Look up a fault by name. Leader-based names are also valid for leaderless engines."""
     return {**HARMS, **harms(engine)}[name]
 
 
 def harms(engine: str) -> Mapping[str, Harm]:
-    """What can be done to nodes of an engine, by name."""
+    """Return the fault catalog for an engine."""
     return LEADERLESS_HARMS if engine in LEADERLESS else HARMS
 
 
 def draw(rng: Random, engine: str, is_possible: Callable[[Fault], bool]) -> str:
-    """A name from the catalogue, by weight."""
+    """Return the name of a supported fault, chosen at random by weight."""
     known = {name: harm for name, harm in harms(engine).items() if is_possible(Fault(harm.kind, ()))}
     return rng.choices(list(known), [harm.weight for harm in known.values()])[0]

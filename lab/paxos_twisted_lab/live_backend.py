@@ -1,5 +1,4 @@
-"""What all worlds of real nodes do alike: Twisted's reactor, TCP, and the nodes' HTTP pages. What blocks runs in a
-thread."""
+"""Shared base for backends that run real nodes. Blocking admin API calls run in the reactor's thread pool."""
 
 import contextlib
 import time
@@ -30,44 +29,41 @@ from paxos_twisted_lab.local import maintenance
 from paxos_twisted_lab.local.load_factor import crowd
 
 CALM_S = 0.05
-"""Reading what the nodes have noted holds up our clients. They get so long to go on, or the fault would be blamed."""
+"""Delay after fetching recordings. Fetching stalls the clients, and that must not count toward the next outage."""
 
 
 class Interrupted(Exception):
-    """Somebody pressed ctrl-C."""
+    """The user interrupted the experiment with Ctrl-C."""
 
 
 class Live:
-    """See `paxos_twisted_lab.backend.World`. This part needs no right but that of a client and an operator."""
+    """The part of `paxos_twisted_lab.backend.Backend` that needs only client and admin API access."""
 
     def __init__(self, config: Config, folder: Path, timeout_s: float = TIMEOUT_S) -> None:
-        """`timeout_s`: for each answer of a node."""
+        """Create the backend. `timeout_s` applies to each admin API request."""
         self.config = config
         self.folder = folder
         self.clock: Any = monotonic_reactor()
         self.identity = my_identity(config.certs) if config.is_encrypted else None
         self.apis = apis_of(config, timeout_s)
         self.ahead_ns: Mapping[NodeId, int] = {}
-        """What the clocks of nodes show more than ours, where they are others …"""
+        """Offset of each remote node's wall clock from the local one."""
         self.uncertainty_ns = 0
-        """… and by how much that may be wrong."""
+        """Maximum error of `clock_offsets_ns`."""
         self._stories: dict[NodeId, Story] = {}
         self._told: Told = {}
 
     def now_ns(self) -> int:
-        """The monotonic clock of this machine."""
+        """Return this host's monotonic time."""
         return time.monotonic_ns()
 
     def crowd(self) -> float:
-        """See `World`."""
         return crowd()
 
     def dial(self, address: Address) -> Endpoint:
-        """Over TCP."""
         return TcpEndpoint(self.clock, address, self.identity)
 
     async def events(self) -> tuple[Event, ...]:
-        """See `World`."""
         asked = await deferToThread(ask_all, self.running(), NodeApi.events)
         found = [
             Event(self._ours_ns(node, one.time_ns), int(node), one.event, one.peer, one.rnd, one.cause)
@@ -78,7 +74,6 @@ class Live:
         return tuple(sorted(found, key=lambda event: event.time_ns))
 
     async def lines(self) -> Sequence[Line]:
-        """See `World`."""
 
         def ask(api: NodeApi) -> Story:
             return api.story(self._stories.get(api.node, Story()))
@@ -94,28 +89,27 @@ class Live:
         return sorted(found, key=lambda line: line.time_ns)
 
     async def remember(self) -> None:
-        """Before a fault: a node that dies takes with it what it has noted for a film."""
+        """Save the nodes' flight recordings before a fault, because a crash discards them."""
         self._told = await deferToThread(self._tell)
         await deferLater(self.clock, CALM_S)
 
     async def film(self) -> str:
-        """See `World`."""
         told = await deferToThread(self._tell)
         return film(self.config, told, self._told) if told else ""
 
     async def restored(self) -> tuple[str, str]:
-        """See `World`. The second cluster is on this machine."""
+        """Restore a new backup into a cluster on this host, and return both state digests."""
         return await deferToThread(maintenance.restored, self.config, self.folder)
 
     def running(self) -> Sequence[NodeApi]:
-        """Nodes that can answer."""
+        """Return the admin clients of the nodes that are expected to respond."""
         return list(self.apis.values())
 
     def order(self, fault: Fault, *, is_over: bool = False) -> None:
-        """Faults that nodes make themselves, when they are told to.
+        """Inject or heal a fault through the nodes' admin API.
 
         Raises:
-            ClusterError: one does not.
+            ClusterError: A node rejected the request or was unreachable.
         """
         rules = [] if is_over else rules_of(fault)
         name, body = ("handover", {}) if fault.kind == HANDOVER else ("fault", {"seed": 0, "rules": rules})
@@ -126,14 +120,14 @@ class Live:
                 raise ClusterError(f"node {node}: {error}") from error
 
     def play(self, story: Callable[[], Awaitable[Value]]) -> Value:
-        """Run the global reactor until the story is over.
+        """Run the global reactor until `script` completes, and return its result.
 
         Raises:
-            Interrupted: ctrl-C was pressed. The clients were closed in order.
+            ExperimentInterruptedError: The user pressed Ctrl-C, and the script was canceled.
         """
-        from twisted.internet import task  # noqa: PLC0415 - an entry point
+        from twisted.internet import task  # noqa: PLC0415 - needed only by this entry point
 
-        tune_garbage_collection()  # else it walks the whole history again and again, while all clients stand still
+        tune_garbage_collection()  # Frequent collections would traverse the whole history and stall the clients.
         results: list[Value] = []
 
         async def whole() -> None:
@@ -153,12 +147,12 @@ class Live:
         code: object = None
         try:
             task.react(start)
-        except SystemExit as end:  # so `react` always ends
+        except SystemExit as end:  # `react` always ends by raising SystemExit.
             code = end.code
         if results:
             return results[0]
         if code:
-            raise SystemExit(1)  # an exception of ours, which `react` has told on stderr
+            raise SystemExit(1)  # `react` has already logged the exception to stderr.
         raise Interrupted
 
     def _tell(self) -> Told:
@@ -168,5 +162,5 @@ class Live:
             return {}
 
     def _ours_ns(self, node: NodeId, time_ns: int) -> int:
-        """A date that a node has told, by our monotonic clock."""
+        """Convert a node's wall-clock timestamp to the local monotonic clock."""
         return time_ns - self.ahead_ns.get(node, 0) - date_ns(0)

@@ -1,7 +1,7 @@
-"""The load: shipped clients with the habits of an application's users, every call recorded.
+"""A load generator that runs production clients and records every operation.
 
-They use the client library as `bankclient --bench` does. Unlike the bench they go on for as long as somebody wants,
-can be brought to rest and set going again, and hand over what was recorded since the last rest.
+It uses the client library in the same way as `bankclient --bench`. In addition, it can run indefinitely, pause and
+resume, and return the history recorded since the previous pause.
 """
 
 from array import array
@@ -28,32 +28,34 @@ from paxos_twisted_lab.backend import World
 from paxos_twisted_lab.windowed_checker import AnyHistory, AnyOperation, append
 
 AUDIT_ATTEMPTS: Final = 5
-"""A reading that got no answer is repeated this often; each attempt is as patient as any request."""
+"""Maximum number of attempts for each audit read. Each attempt has the normal request timeout."""
 
 MANY_KEYS_SHARE: Final = 0.05
-"""Operations that touch several keys. With more of them, the search for an order takes long."""
+"""Fraction of operations that access several keys. Higher values make the linearizability check slow."""
 
 REQUEST_S: Final = 60.0
-"""A request without an answer for so long is given up."""
+"""Time after which a client abandons a request."""
 
 MS: Final = 1_000_000
 
 
 class LoadError(Exception):
-    """The clients cannot go on. The text says why."""
+    """An audit read failed after all retries."""
 
 
 class Load:
-    """A number of clients, each with a connection of its own.
+    """A group of clients, each with its own connection.
 
     Args:
-        clients: how many; client i keeps 1 + i % `outstanding` requests under way.
-        keys: accounts, keys, rooms or auctions that they use. Few: they are to get into each other's way.
-        requests: each client makes so many, and then rests; None: it never does.
-        think_s: mean pause between an answer and the next request; 0: none.
-        loss: share of messages to and from nodes that is lost.
-        read_s: how long they wait for a silent node; None: as long as all clients.
-        rng: everything random.
+        backend: The cluster to connect to.
+        keys: The number of accounts, keys, rooms or auctions. A small number increases contention.
+        clients: The number of clients.
+        rng: The source of all randomness.
+        outstanding: The maximum pipeline depth. Client i keeps `1 + i % outstanding` requests in flight.
+        requests: The number of requests per client, or None for no limit.
+        think_s: The mean delay between a reply and the next request, or 0 for none.
+        loss: The fraction of messages between clients and nodes to drop.
+        read_timeout_s: The time to wait for an unresponsive node, or None for the client's default.
     """
 
     def __init__(
@@ -77,24 +79,24 @@ class Load:
         self.think_s = think_s
         self.rng = rng
         self.answered = 0
-        """Since the beginning. So are all numbers here."""
+        """Number of successful requests. This and the other counters are cumulative."""
         self.refused = 0
         self.unknown = 0
         self.reads = 0
-        """Answered, and no slot was taken."""
+        """Number of successful reads that bypassed the log."""
         self.rereads = 0
-        """Copies of reads beyond the first, where each copy may be executed, which harms nobody."""
+        """Number of read retries. Reads are not deduplicated, so each retry may be executed."""
         self.is_resting = True
         self.history: AnyHistory = History()
-        """What happened since the last `take`."""
+        """Operations recorded since the last call to `take_history`."""
         self.guests: Sequence[Calls] = ()
-        """Of clients on other machines, see `join`."""
+        """Timelines of clients on other hosts. See `merge_remote_history`."""
         self.watchers: list[Callable[[_Client, Request], object]] = []
         """Callbacks for each completed request."""
         self.read_types = app.state_machine().read_types
         patience = Patience(request_s=REQUEST_S, read_s=read_s or Patience().read_s)
         shared, addresses = world.config.shared, [node.address for node in world.config.nodes]
-        # Where every node serves, clients begin with different ones.
+        # With a leaderless engine, spread the clients across the nodes.
         orders = starts(ROUND_ROBIN if shared.engine in LEADERLESS else FIRST, addresses)
         self.clients = [
             _Client(
@@ -119,34 +121,34 @@ class Load:
 
     @property
     def is_done(self) -> bool:
-        """Whether every client has made all its requests, and each has ended."""
+        """Whether every client has finished all of its requests."""
         return all(client.made == self.requests and not client.under_way for client in self.clients)
 
     @property
     def calls(self) -> list[Calls]:
-        """Of each client since the last `forget`: when it asked and was answered."""
+        """The timeline of each client since the last call to `clear_timelines`."""
         return [*(client.calls for client in self.clients), *self.guests]
 
     def run(self) -> None:
-        """Set the clients going."""
+        """Start or resume the clients."""
         self.is_resting = False
         for client in self.clients:
             client.go_on()
 
     def rest(self) -> "Deferred[None]":
-        """Let the clients send nothing new. Fires when every request has ended."""
+        """Stop sending new requests, and return a Deferred that fires when none are in flight."""
         self.is_resting = True
         return DeferredList([client.when_idle() for client in self.clients]).addCallback(lambda _: None)
 
     async def audit(self) -> list[AnyOperation]:
-        """Read everything, while the clients rest, and return these operations. They are recorded like all else.
+        """Read the whole state while the clients are paused, and return the recorded read operations.
 
-        A request whose outcome is unknown may still take effect, much later. Before the audit, each client that has one
-        makes a further request in the same session: it acknowledges all that came before, so that the session table
-        refuses a late copy. What the audit finds is therefore final.
+        A request with an unknown outcome could still take effect much later. Each client with such a request therefore
+        first sends another request in the same session. It acknowledges all earlier requests, so the session table
+        rejects any late copy, and the state that the audit reads is final.
 
         Raises:
-            LoadError: something could not be read.
+            LoadError: A read failed.
         """
         assert self.is_resting
         readings = self.users.readings(self.habits.accounts)
@@ -163,9 +165,9 @@ class Load:
         return found
 
     def join(self, path: Path, reads: int) -> None:
-        """Take in the history of clients on other machines. `reads`: how many of their requests took no slot."""
+        """Merge a history from clients on other hosts. `reads` is the number of requests that bypassed the log."""
         history = read_history([path], APPLICATIONS[self.world.config.shared.application].rules())
-        for one in history.operations:  # nobody knows exactly how late it was there
+        for one in history.operations:  # Widen each interval by the clock uncertainty.
             one.call -= self.world.uncertainty_ns
             one.end = None if one.end is None else one.end + self.world.uncertainty_ns
         append(self.history, history.operations)
@@ -176,36 +178,34 @@ class Load:
         self.reads += reads
 
     def take(self) -> AnyHistory:
-        """Hand over the history, and begin a new one. Only at rest: nothing may be under way."""
+        """Return the history and start a new one. The clients must be paused and idle."""
         assert self.is_resting
         taken, self.history = self.history, History()
         return taken
 
     def forget(self) -> None:
-        """Forget who waited when; only at rest, too."""
+        """Discard the clients' timelines. The clients must be paused."""
         assert self.is_resting
         for client in self.clients:
             client.calls = Calls(client.name)
 
     def longest_wait_ms(self, from_ns: int) -> float:
-        """The longest time in which a client waited for an answer, of waits that ended after `from_ns`. What it had
-        waited before does not count."""
+        """Return the longest time that any client waited for a reply, counting only time after `from_ns`."""
         now_ns = self.world.now_ns()
         waits = [call.longest_wait(from_ns, now_ns) for call in self.calls]
         return max((wait.end_ns - max(wait.start_ns, from_ns) for wait in waits if wait is not None), default=0) / MS
 
     def answers(self) -> list[int]:
-        """Number of answers of each client."""
+        """Return the number of replies that each client has received."""
         return [len(client.rtts_ns) for client in self.clients]
 
     def all_served_since(self, before: Sequence[int]) -> bool:
-        """Whether every client got an answer to a request that it made after `before` (of `answers`) was taken, or has
-        nothing more to ask."""
+        """Return whether every client is done or has completed a request sent after the `count_replies` snapshot."""
         pairs = zip(self.clients, before, strict=True)
         return all(client.is_done or len(client.rtts_ns) > answers + client.outstanding for client, answers in pairs)
 
     def statistics(self) -> list[dict[str, Any]]:
-        """Round-trip times in milliseconds, a row for each client, and one for all together."""
+        """Return latency statistics in milliseconds: one row per client, followed by a row for all clients."""
         found = [(client.name, client.rtts_ns, client.longest_ns) for client in self.clients if client.made]
         for guest in self.guests:
             wait = guest.longest_wait(0, self.world.now_ns())
@@ -217,12 +217,12 @@ class Load:
         return [_statistics(*one) for one in [*found, ("together", everything, longest_ns)]]
 
     def reconnects(self) -> dict[str, int]:
-        """Why clients left a node, and how often."""
+        """Return the number of reconnections by cause."""
         sums = {cause: sum(client.pool.reconnects[cause] for client in self.clients) for cause in CAUSES}
         return {cause: count for cause, count in sums.items() if count}
 
     async def close(self) -> None:
-        """End everything."""
+        """Stop the clients and close their connections."""
         self.is_resting = True
         for client in self.clients:
             client.cancel()
@@ -239,7 +239,7 @@ class _Client:
         self.name = str(process + 1)
         self.calls = Calls(self.name)
         self.rtts_ns = array("q")
-        """Of all answers; audits do not count."""
+        """Round-trip times of successful requests, excluding audit reads."""
         self.longest_ns = 0
         self.made = 0
         self.under_way = 0
@@ -321,7 +321,8 @@ class _Client:
                 load.unknown += 1
                 self.in_doubt = True
             if self._session.is_expired and request.client == self._session.client:
-                self._session = self.pool.renew(self._session)  # late copies of the old one are refused as expired
+                # Late requests from the old session are rejected as expired.
+                self._session = self.pool.renew(self._session)
         for watcher in load.watchers:
             watcher(self, request)
         if load.is_resting:
@@ -332,7 +333,7 @@ class _Client:
             self.go_on()
 
     def _record(self, request: Request) -> int:
-        """Returns how long the client had waited for any answer."""
+        """Record a completion, and return how long the client had been waiting for any reply, in nanoseconds."""
         history, now_ns = self._load.history, request.finished_ns
         key = (self._process, request.client, request.seq)
         is_answer = request.outcome == OK

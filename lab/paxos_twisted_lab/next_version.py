@@ -1,7 +1,8 @@
-"""A program that calls `pretend` before it imports anything else is a later version.
+"""Emulation of a future release, for upgrade tests.
 
-Each such version brings a format of its own (see `paxos_twisted.common.format_version`), with another `apply` and
-another record: the bank counts deposits in the account TALLY, and the rows of the log are compressed.
+Call `emulate_future_version` before importing the rest of the package. Each emulated release adds a cluster format
+version (see `paxos_twisted.common.format_version`) that changes both the state machine and the storage format: the bank
+counts deposits in `TALLY_ACCOUNT`, and log rows are compressed.
 """
 
 # ruff: noqa: PLC0415 - modules read the version when they are imported
@@ -12,12 +13,14 @@ from typing import Any, Final
 import paxos_twisted
 
 TALLY: Final = 999_999_999
-"""No load uses it. So clients are told the same as before, but a node that switches at another slot than the others has
-another state."""
+"""An account that no workload uses.
+
+Client results are unaffected, but a node that switches formats at a different slot ends up with a different state.
+"""
 
 
 def pretend(ahead: int = 1) -> None:
-    """Be so many versions ahead of this one."""
+    """Patch this process to behave like a release that is `versions_ahead` versions newer."""
     paxos_twisted.__version__ = f"0.{2 + ahead}.0"
     from paxos_twisted.common import format_version
 

@@ -1,4 +1,4 @@
-"""A node's HTTP pages, as a tool sees them. One short connection a call: a tool may wait, a node may be dead."""
+"""Blocking client for a node's HTTP admin API, and the schemas of its responses."""
 
 import http.client
 import json
@@ -23,40 +23,40 @@ from paxos_twisted.protocol.command import Seat
 from paxos_twisted.security.identity import Identity, IdentityError, my_identity, why_not
 
 TIMEOUT_S: Final = 2.0
-"""A node that is alive answers within milliseconds; one that is frozen never does."""
+"""Default request timeout. A healthy node responds within milliseconds; a paused node never does."""
 
 ANSWER_BYTES_MAX: Final = 16 * 1024 * 1024
-"""A longer answer is not one of ours."""
+"""Maximum number of bytes read from a non-streaming response."""
 
 Value = TypeVar("Value")
 
 
 class NodeError(Exception):
-    """The node did not do what was asked. The text is a sentence for people."""
+    """An admin request failed. Control characters in the message are escaped."""
 
     def __init__(self, text: str) -> None:
         super().__init__(visible(text))
 
 
 class NodeUnreachable(NodeError):
-    """Nobody answered there."""
+    """The connection to the node failed or timed out."""
 
 
 class NobodyListens(NodeUnreachable):
-    """Its port is closed: it is dead, or was started only just now."""
+    """The connection was refused: the node is down or has not opened its port yet."""
 
 
 class NodeRefused(NodeError):
-    """The node answered, but not with success."""
+    """The node responded with an HTTP error status."""
 
     def __init__(self, text: str, code: int) -> None:
         super().__init__(text)
         self.code = code
-        """HTTP status."""
+        """The HTTP status code."""
 
 
 class PeerStatus(msgspec.Struct, frozen=True):
-    """What a node says of another one."""
+    """A node's view of one of its peers."""
 
     up: bool = False
     suspected: bool = False
@@ -64,11 +64,11 @@ class PeerStatus(msgspec.Struct, frozen=True):
     adu: int = NO_SLOT
     dropped: int = 0
     trouble: str = ""
-    """Why there is no connection to it."""
+    """The reason the peer is disconnected, or ""."""
 
 
 class DiskStatus(msgspec.Struct, frozen=True):
-    """What a node says of its disk."""
+    """The state of a node's storage."""
 
     state: str = "good"
     write_no: int = 0
@@ -78,27 +78,27 @@ class DiskStatus(msgspec.Struct, frozen=True):
 
 
 class SnapshotStatus(msgspec.Struct, frozen=True):
-    """The newest durable snapshot."""
+    """The latest durable snapshot."""
 
     slot: int
     pieces: int = 0
 
 
 class Commands(msgspec.Struct, frozen=True):
-    """What became of the slots up to `applied`. Their sum is the number of slots."""
+    """Applied slots, counted by outcome."""
 
     applied: int = 0
     """Commands that took effect."""
     noops: int = 0
-    """Slots that a new leader filled with nothing."""
+    """Slots that a new leader filled with no-ops."""
     duplicates: int = 0
-    """Repetitions of a command that had its effect already; they had none."""
+    """Retried commands that were deduplicated."""
     from_snapshot: int = 0
-    """Slots whose effect came with a snapshot: what was in them is not known here."""
+    """Slots covered by an installed snapshot, whose individual outcomes are unknown."""
 
     @property
     def slots(self) -> int:
-        """All of them together."""
+        """The total number of applied slots."""
         return self.applied + self.noops + self.duplicates + self.from_snapshot
 
 
@@ -110,10 +110,10 @@ class StateHash(msgspec.Struct, frozen=True):
 
 
 class Happening(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One event of /events, see `event_log.py`."""
+    """An entry in the /events response; see `event_log.py`."""
 
     time_ns: int
-    """Since 1970, by the node's clock."""
+    """Unix time according to the node's clock."""
     event: str
     peer: int | None = None
     rnd: int | None = None
@@ -121,35 +121,35 @@ class Happening(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
-    """One member of the cluster."""
+    """A cluster member, as listed by /status and /members."""
 
     node: int
     address: str
     http: str = ""
     identity: str = ""
-    """Of its data directory."""
+    """The random ID of the member's data directory."""
 
     @property
     def seat(self) -> Seat:
-        """The same, as a seal names it."""
+        """This member in the form used by reconfiguration commands."""
         return Seat(NodeId(self.node), self.address, self.http, self.identity)
 
 
 NO_SOURCE: Final = "none of the nodes that it knows serves clients"
-"""A `LearnerStatus.trouble`."""
+"""The value of `LearnerStatus.error` when a learner has no node to replicate from."""
 
 
 class LearnerStatus(msgspec.Struct, frozen=True):
-    """How far a new node is that follows the cluster without a vote."""
+    """The catch-up progress of a non-voting node."""
 
     applied: int = NO_SLOT
     is_caught_up: bool = False
     trouble: str = ""
-    """Why it does not get on."""
+    """The reason the learner is not making progress, or ""."""
 
 
 class NodeStatus(msgspec.Struct, frozen=True):
-    """/status of one node. Keys that a newer node adds are ignored."""
+    """The /status response. Unknown keys from newer nodes are ignored."""
 
     cluster: str
     node: int
@@ -163,13 +163,13 @@ class NodeStatus(msgspec.Struct, frozen=True):
     leader_address: str | None = None
     address: str = ""
     http: str = ""
-    """Its own addresses, as its file has them."""
+    """The HTTP address. Like `address`, it comes from the node's own configuration file."""
     round: int = NO_ROUND
     adu: int = NO_SLOT
     applied: int = NO_SLOT
     ready: bool = False
     not_ready: str = ""
-    """Why not, as a sentence."""
+    """The human-readable reason the node is not ready, or ""."""
     caught_up: bool = False
     peers: dict[str, PeerStatus] = {}
     disk: DiskStatus = DiskStatus()
@@ -177,40 +177,40 @@ class NodeStatus(msgspec.Struct, frozen=True):
     sessions: int = 0
     commands: Commands = Commands()
     commits: dict[str, int] = {}
-    """With EPaxos: how many instances have committed, by the path that they took."""
+    """Committed instances by commit path (EPaxos only)."""
     clients: int = 0
     leader_changes: int = 0
     state_hash: StateHash = StateHash()
     faults: list[str] | None = None
     findings: list[str] = []
     identity: str = ""
-    """Random name of its data directory."""
+    """The random ID of the node's data directory."""
     epoch: int = 0
-    """How often the members have changed."""
+    """The membership epoch, which every reconfiguration increments."""
     format: int = 0
-    """Of the cluster, see `paxos_twisted.common.format_version`."""
+    """The cluster format version; see `paxos_twisted.common.format_version`."""
     newest_format: int = 0
-    """The newest one that this node knows."""
+    """The highest format version that this node supports."""
     settings: str = ""
-    """Digest of what must be equal on all nodes, without the members."""
+    """The digest of the cluster-wide settings, excluding the membership."""
     rescue: str = ""
-    """Date and a random word of the last rescue; empty: there was none."""
+    """The timestamp and nonce of the last forced recovery, or "" if there was none."""
     members: list[MemberStatus] = []
     later_members: list[MemberStatus] = []
-    """If it has left, and the members have changed again since: the newest ones of which it has heard."""
+    """The latest membership known to a removed node, if it has changed again since the removal."""
     since_ms: dict[str, int] = {}
-    """When this node has first seen each of them as a member, since 1970, by their ids."""
+    """The Unix time at which this node first saw each member, by node ID."""
     learner: LearnerStatus | None = None
-    """None: its data directory is not a new one."""
+    """Catch-up progress, or None unless the node has a new data directory."""
 
     @property
     def is_starting(self) -> bool:
-        """It still reads its log, and has said nothing but its name."""
+        """Whether the node is still replaying its log, in which case most fields have their defaults."""
         return self.role == "starting"
 
     @property
     def seats(self) -> tuple[Seat, ...]:
-        """The members, as a seal names them."""
+        """The members in the form used by reconfiguration commands."""
         return tuple(one.seat for one in self.members)
 
 
@@ -223,7 +223,11 @@ class _ClockPage(msgspec.Struct, frozen=True):
 
 
 class NodeApi:
-    """The pages of one node."""
+    """Client for the HTTP endpoints of one node.
+
+    Each call opens a new connection. Methods raise `NodeError` if the node is unreachable, rejects the request or
+    returns an invalid response.
+    """
 
     def __init__(
         self,
@@ -234,31 +238,27 @@ class NodeApi:
     ) -> None:
         self.node = node
         self.address = address
-        """None: the configuration lets this node answer no HTTP."""
+        """The HTTP address, or None if the node has none configured."""
         self._identity = identity
-        """With what we prove who we are, or why we cannot; None: the cluster speaks clear text."""
+        """The caller's TLS identity, the error from loading it, or None if TLS is disabled."""
         self.timeout_s = timeout_s
-        """For each part of an answer."""
+        """The timeout for each socket operation."""
 
     def with_timeout(self, timeout_s: float) -> "NodeApi":
-        """The same pages, with more or less patience."""
+        """Return a copy of this client with a different timeout."""
         api = copy(self)
         api.timeout_s = timeout_s
         return api
 
     def status(self) -> NodeStatus:
-        """What the node says of itself.
-
-        Raises:
-            NodeError: it does not answer, or not as a node does.
-        """
+        """Fetch the node's status and verify its node ID."""
         status = self._decoded("/status", NodeStatus)
         if status.node != self.node:
             raise NodeError(f"node {status.node} of cluster {status.cluster} answers at {self.address}")
         return status
 
     def not_ready(self) -> str | None:
-        """None when the node serves, otherwise why not (also when it does not answer)."""
+        """Return the reason the node is unready or unreachable, or None if it is ready."""
         try:
             self.page("/readyz")
         except NodeError as error:
@@ -266,77 +266,47 @@ class NodeApi:
         return None
 
     def members(self) -> list[MemberStatus]:
-        """Who and where the members are; empty: they have never changed. It costs the node far less than `status`.
+        """Fetch the current members, or an empty list if the membership has never changed.
 
-        Raises:
-            NodeError: it does not answer, or does not serve.
+        This is much cheaper for the node than `status`, but fails unless the node is serving clients.
         """
         return self._decoded("/members", list[MemberStatus])
 
     def events(self) -> list[Happening]:
-        """The last changes of leader and links, oldest first.
-
-        Raises:
-            NodeError: it does not answer, or knows no such page.
-        """
+        """Fetch recent leadership and connection events, oldest first."""
         return self._decoded("/events", _EventsPage).events
 
     def clock_ns(self) -> int:
-        """What time it is there, in nanoseconds since 1970.
-
-        Raises:
-            NodeError: it does not answer, or knows no such page.
-        """
+        """Fetch the node's Unix time in nanoseconds."""
         return self._decoded("/clock", _ClockPage).unix_ns
 
     def story(self, before: Story) -> Story:
-        """What the node has said, decided and gone through since the answer before.
-
-        Raises:
-            NodeError: it does not answer, or refuses.
-        """
+        """Fetch the trace lines recorded since the `previous` response."""
         return msgspec.convert(self.order("watch", {"watch": before.watch, "told": before.told}), Story)
 
     def reels(self) -> Reels:
-        """What the node has noted of its last messages and calls.
-
-        Raises:
-            NodeError: it does not answer, or knows no such page.
-        """
+        """Fetch the flight recorder's most recent messages and client requests."""
         return self._decoded("/reels", Reels)
 
     def minute(self) -> Reels:
-        """The same of the whole last minute; of busy seconds only a sample.
-
-        Raises:
-            NodeError: it does not answer, or knows no such page.
-        """
+        """Fetch the flight recorder's last minute. Busy periods are sampled."""
         return self._decoded("/reels?minute=1", Reels)
 
     def metrics(self) -> str:
-        """The metrics in Prometheus' text format.
-
-        Raises:
-            NodeError: it does not answer.
-        """
+        """Fetch the metrics in the Prometheus text format."""
         return visible(self.page("/metrics").decode(errors="replace"), keep="\n")
 
     def order(self, name: str, body: Mapping[str, Any]) -> Any:
-        """POST /admin/<name>. Returns what the node says.
-
-        Raises:
-            NodeError: the node does not answer or refuses.
-        """
+        """POST `body` to `/admin/<name>` and return the decoded JSON response."""
         with self.long_order(name, body) as answer:
             return all_visible(json.loads(answer.read(ANSWER_BYTES_MAX) or b"{}"))
 
     @contextmanager
     def long_order(self, name: str, body: Mapping[str, Any]) -> Iterator[http.client.HTTPResponse]:
-        """The same, with an answer that may be long, to be read bit by bit. An error of the disk that it is written to
-        must not leave the `with` block: it would be taken for one of the network.
+        """POST `body` to `/admin/<name>` and yield the response for incremental reading.
 
-        Raises:
-            NodeError: as `order`, also while the answer is read.
+        Any `OSError` that escapes the `with` block is reported as a network failure, so the caller must handle disk
+        errors inside the block.
         """
         with self._answer("POST", f"/admin/{name}", msgspec.json.encode(body)) as answer:
             yield answer
@@ -348,17 +318,13 @@ class NodeApi:
             raise NodeError(f"{self.address} does not answer like a node: {error}") from error
 
     def page(self, path: str) -> bytes:
-        """A page as it is.
-
-        Raises:
-            NodeError: the node does not answer or refuses.
-        """
+        """GET `path` and return the raw response body."""
         with self._answer("GET", path) as answer:
             return answer.read(ANSWER_BYTES_MAX)
 
     @contextmanager
     def _answer(self, method: str, path: str, body: bytes | None = None) -> Iterator[http.client.HTTPResponse]:
-        """An answer with success, to be read."""
+        """Send a request and yield a successful response, converting failures to `NodeError`."""
         where = self.address
         if where is None:
             raise NodeUnreachable(f"the configuration gives node {self.node} no http address")
@@ -389,7 +355,7 @@ class NodeApi:
             connection.close()
 
     def _connected(self, where: Address) -> socket.socket:
-        """A connection to the node, encrypted if the cluster's are."""
+        """Connect to the node and, if TLS is enabled, verify its certificate."""
         if isinstance(self._identity, IdentityError):
             raise NodeError(str(self._identity))
         connection = connect(where, self.timeout_s)
@@ -406,7 +372,7 @@ class NodeApi:
 
 
 def who_asks(config: Config) -> Identity | IdentityError | None:
-    """The identity of this account, or why it has none; None: the cluster speaks clear text."""
+    """Return the current user's TLS identity, the error from loading it, or None if TLS is disabled."""
     try:
         return my_identity(config.certs) if config.is_encrypted else None
     except IdentityError as error:
@@ -414,13 +380,13 @@ def who_asks(config: Config) -> Identity | IdentityError | None:
 
 
 def apis_of(config: Config, timeout_s: float = TIMEOUT_S, identity: Identity | None = None) -> dict[NodeId, NodeApi]:
-    """The pages of all nodes. `identity`: by default that of this account."""
+    """Create a client for each configured node. `identity` defaults to the current user's."""
     who = identity or who_asks(config)
     return {node.id: NodeApi(node.id, node.http, timeout_s, who) for node in config.nodes}
 
 
 def ask_all(apis: Iterable[NodeApi], question: Callable[[NodeApi], Value]) -> dict[NodeId, Value | NodeError]:
-    """Ask all nodes at once: one that is frozen makes nobody wait longer than its timeout."""
+    """Run `query` against all nodes concurrently and return each node's result or error."""
     asked = list(apis)
 
     def ask(api: NodeApi) -> Value | NodeError:
@@ -436,11 +402,11 @@ def ask_all(apis: Iterable[NodeApi], question: Callable[[NodeApi], Value]) -> di
 
 
 def all_statuses(apis: Mapping[NodeId, NodeApi]) -> dict[NodeId, NodeStatus | NodeError]:
-    """What every node says of itself, or why it does not."""
+    """Return each node's status, or the error from fetching it."""
     return ask_all(apis.values(), NodeApi.status)
 
 
 def who_leads(statuses: Iterable[NodeStatus | NodeError]) -> NodeId | None:
-    """The node that leads by its own word; the one with the highest round, should two say so; None: nobody."""
+    """Return the node that claims leadership in the highest round, or None if no node claims it."""
     leading = [status for status in statuses if isinstance(status, NodeStatus) and status.role == "leader"]
     return NodeId(max(leading, key=lambda status: status.round).node) if leading else None

@@ -1,7 +1,7 @@
-"""What happened at all nodes lately, on one clock: ours. `paxosctl events`, and what failover reports are made from.
+"""Merge the event logs of all nodes onto the local clock, for `paxosctl events` and failover reports.
 
-Machines' clocks differ. How much is measured here, as NTP does it: a node says what time it is; it said so between our
-question and its answer. The quickest of several rounds bounds the difference best, to half its duration.
+Clock offsets are estimated as in NTP. A node reads its clock between the request and the response, so the error is at
+most half the round-trip time. The fastest of several samples gives the tightest bound.
 """
 
 import socket
@@ -22,37 +22,37 @@ ROUNDS: Final = 8
 
 
 class Clock(msgspec.Struct, frozen=True):
-    """A machine's clock, compared with ours."""
+    """The estimated offset of a node's clock from the local clock."""
 
     offset_ns: int
-    """What it shows more than ours."""
+    """Remote time minus local time."""
     uncertainty_ns: int
-    """The offset may be wrong by this much, either way."""
+    """The maximum error of the offset in either direction."""
 
 
 class NodeEvents(msgspec.Struct, frozen=True):
-    """What a node remembers, by its own clock."""
+    """A node's events, timestamped by its own clock, and that clock's offset."""
 
     clock: Clock
     events: list[Happening]
 
 
 class Collected(msgspec.Struct, frozen=True):
-    """The events of all nodes that answered, and who asked when by which clock."""
+    """The events of all reachable nodes, with the host and time of collection."""
 
     host: str
     unix_ns: int
     monotonic_ns: int
-    """The same moment as `unix_ns`, by the clock that histories of clients are written with."""
+    """The instant `unix_ns` on the monotonic clock, which client histories use."""
     nodes: dict[str, NodeEvents]
     errors: dict[str, str]
 
 
 def compare_clocks(api: NodeApi, ahead_ns: int, rounds: int = ROUNDS) -> Clock:
-    """Ask a node for the time, several times. `ahead_ns` is what our wall clock shows more than our monotonic one.
+    """Estimate a node's clock offset. `wall_offset_ns` is local Unix time minus local monotonic time.
 
     Raises:
-        NodeError: it does not answer.
+        NodeError: The node is unreachable.
     """
     best: Clock | None = None
     for _ in range(rounds):
@@ -67,7 +67,7 @@ def compare_clocks(api: NodeApi, ahead_ns: int, rounds: int = ROUNDS) -> Clock:
 
 
 def collect(apis: Mapping[NodeId, NodeApi]) -> Collected:
-    """Ask all nodes. Those that do not answer stand among the errors."""
+    """Fetch the events of all nodes. Unreachable nodes are listed in `errors`."""
 
     ahead_ns = date_ns(0)
 
@@ -86,7 +86,7 @@ def collect(apis: Mapping[NodeId, NodeApi]) -> Collected:
 
 
 class Line(msgspec.Struct, frozen=True):
-    """An event of some node, by our clock."""
+    """A node's event with its timestamp converted to the local clock."""
 
     time_ns: int
     node: int
@@ -94,7 +94,7 @@ class Line(msgspec.Struct, frozen=True):
 
 
 def merged(collected: Collected) -> list[Line]:
-    """The events of all nodes in the order of time."""
+    """Return the events of all nodes in chronological order."""
     lines = [
         Line(event.time_ns - told.clock.offset_ns, int(node), event)
         for node, told in collected.nodes.items()
@@ -104,7 +104,7 @@ def merged(collected: Collected) -> list[Line]:
 
 
 def table(lines: Iterable[Line], collected: Collected) -> Table:
-    """All events below each other, with the time since the one before."""
+    """Render one row per event, with the time elapsed since the previous event."""
     shown = Table(box=None, pad_edge=False, caption=_about_clocks(collected), caption_justify="left")
     for name in ("time", "ms later", "node", "event"):
         shown.add_column(name, justify="right" if name in ("ms later", "node") else "left")

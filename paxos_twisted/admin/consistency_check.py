@@ -1,4 +1,4 @@
-"""Do all replicas hold the same? What `paxosctl verify`, the demo and the soak ask of a cluster that is quiet."""
+"""Replica consistency checks for a quiescent cluster, used by `paxosctl verify`, the demo and soak tests."""
 
 import time
 from collections.abc import Callable, Iterable, Mapping
@@ -11,26 +11,27 @@ from paxos_twisted.admin.admin_client import NodeApi, NodeError, NodeStatus, all
 from paxos_twisted.common.types import NodeId
 
 QUIET_POLL_S: Final = 0.02
-"""Between two looks at the nodes."""
 
 LEADERLESS: Final = frozenset({"epaxos"})
-"""Engines in which every node serves. Their nodes count what they have executed, each in an order of its own: only in
-quiet do the same counts mean the same state."""
+"""Engines in which every node serves clients.
+
+Their replicas execute commands in different orders, so equal counts imply equal state only at quiescence.
+"""
 
 Statuses = Mapping[NodeId, NodeStatus | NodeError]
 
 
 class Verdict(StrEnum):
-    """How a check ended."""
+    """The outcome of a check."""
 
     OK = "ok"
     VIOLATION = "violation"
     UNKNOWN = "unknown"
-    """It could not be told: a node does not answer, or the cluster is not quiet."""
+    """The check was inconclusive, for example because a node is unreachable or the cluster is busy."""
     MISSED = "missed"
-    """Everything is right, but took longer than promised."""
+    """The behavior was correct, but a timing target was missed."""
     SKIPPED = "skipped"
-    """There was nothing to look at."""
+    """The check did not apply."""
 
 
 MARKS: Final[Mapping[str, str]] = {
@@ -40,20 +41,23 @@ MARKS: Final[Mapping[str, str]] = {
     Verdict.MISSED: "!",
     Verdict.SKIPPED: "–",
 }
-"""For people, in front of what was looked at."""
+"""The symbol printed before a check's name."""
 
 
 class Check(msgspec.Struct, frozen=True):
-    """One thing that was looked at."""
+    """The name, verdict and details of one check."""
 
     name: str
     verdict: Verdict
     text: str
-    """What was seen."""
+    """Human-readable details."""
 
 
 def judge(statuses: Statuses) -> list[Check]:
-    """Compare what the nodes said, each at its own moment: what is equal at all times, and what is equal in quiet."""
+    """Compare node statuses, which need not have been sampled at the same instant.
+
+    A difference that is legitimate while commands are in flight yields `UNKNOWN` rather than `VIOLATION`.
+    """
     known = {node: status for node, status in statuses.items() if isinstance(status, NodeStatus)}
     checks = [_answers(statuses)]
     if known:
@@ -66,31 +70,34 @@ def judge(statuses: Statuses) -> list[Check]:
 
 
 def verdict_of(checks: Iterable[Check]) -> Verdict:
-    """See `worst_of`."""
+    """Return the most severe verdict among `checks`."""
     return worst_of(check.verdict for check in checks)
 
 
 def worst_of(verdicts: Iterable[Verdict]) -> Verdict:
-    """A violation wins over what could not be told, that over a missed target."""
+    """Return the most severe verdict, in the order violation, unknown, missed, ok."""
     found = set(verdicts)
     order = (Verdict.VIOLATION, Verdict.UNKNOWN, Verdict.MISSED)
     return next((verdict for verdict in order if verdict in found), Verdict.OK)
 
 
 def is_leaderless(statuses: Iterable[NodeStatus]) -> bool:
-    """Whether these nodes run an engine without a leader."""
+    """Return whether the nodes run a leaderless engine."""
     return any(status.engine in LEADERLESS for status in statuses)
 
 
 def is_served(statuses: Iterable[NodeStatus | NodeError]) -> bool:
-    """Whether clients are answered, by the nodes' own word: one leads; where nobody does, one is ready."""
+    """Return whether a node reports being the leader or, with a leaderless engine, being ready."""
     known = [status for status in statuses if isinstance(status, NodeStatus)]
     return any(status.ready for status in known) if is_leaderless(known) else who_leads(known) is not None
 
 
 def is_quiet(before: Statuses, now: Statuses) -> bool:
-    """Whether one node leads and all follow it (where there are leaders), all have applied the same slots and told the
-    hash of just that state, and nobody moved between two looks."""
+    """Return whether two consecutive samples show a converged, idle cluster.
+
+    All nodes must have applied and hashed the same slots, with no progress between the samples. Unless the engine is
+    leaderless, they must also agree on a single leader.
+    """
     slots, followed, leading = set(), set(), set()
     for node, status in now.items():
         earlier = before.get(node)
@@ -115,8 +122,11 @@ def wait_until_quiet(
     sleep: Callable[[float], None] = time.sleep,
     ask: Callable[[Mapping[NodeId, NodeApi]], Statuses] = all_statuses,
 ) -> tuple[Statuses, bool]:
-    """Look at the nodes until nothing moves any more, or for `timeout_s`. Returns the last look, and whether it was
-    quiet. A difference of state hashes at the same slot, or a dead node, is not waited out: it will not get better."""
+    """Poll the nodes until the cluster is quiescent, a violation is found or `timeout_s` elapses.
+
+    Returns:
+        The last statuses, and whether the cluster was quiescent.
+    """
     deadline = clock() + timeout_s
     before = ask(apis)
     while True:
@@ -137,7 +147,7 @@ def _answers(statuses: Statuses) -> Check:
 
 
 def _one_leader(known: Mapping[NodeId, NodeStatus]) -> Check:
-    """Two leaders of different rounds may believe in themselves for a moment; two of one round never."""
+    """Check that no round has two leaders. Leaders of different rounds may overlap briefly."""
     name = "one leader"
     rounds: dict[int, int] = {}
     for status in known.values():
@@ -163,7 +173,7 @@ def _same_slots(known: Mapping[NodeId, NodeStatus]) -> Check:
 
 
 def _same_state(known: Mapping[NodeId, NodeStatus]) -> Check:
-    """Hashes of one slot must be equal at any time; in quiet all are of one slot."""
+    """Check that state hashes for the same slot are equal, which must hold at all times."""
     name = "same state"
     digests: dict[int, dict[str, list[NodeId]]] = {}
     for node, status in known.items():
@@ -181,7 +191,7 @@ def _same_state(known: Mapping[NodeId, NodeStatus]) -> Check:
 
 
 def _same_quiet_state(known: Mapping[NodeId, NodeStatus]) -> Check:
-    """Where orders differ, hashes say something when every node has executed everything that it knows of."""
+    """Compare state hashes only if every node has executed all the commands it knows of."""
     resting = {status.applied for status in known.values() if status.adu == status.applied == status.state_hash.slot}
     if len(resting) == 1 and all(status.adu == status.state_hash.slot for status in known.values()):
         return _same_state(known)
@@ -204,7 +214,7 @@ def _slots_add_up(known: Mapping[NodeId, NodeStatus]) -> Check:
 
 
 def _same_commands(known: Mapping[NodeId, NodeStatus]) -> list[Check]:
-    """Nodes that have applied the same slots one by one have seen the same commands in them."""
+    """Check that nodes that replayed the same slots without a snapshot counted the same outcomes."""
     seen: dict[int, dict[tuple[int, int, int], list[NodeId]]] = {}
     for node, status in known.items():
         commands = status.commands

@@ -1,4 +1,4 @@
-"""The buttons of the live page: they cut a node off, slow it down, mend it, or let another one lead."""
+"""Actions of the live web UI: partition, delay or heal a node, or transfer leadership."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -11,14 +11,14 @@ MEND: Final = "mend"
 RESIGN: Final = "resign"
 
 RULES: Final[Mapping[str, str]] = {CUT: "{node}<->* partition", SLOW: "{node}->* delay=100ms"}
-"""What becomes of the messages of a node."""
+"""The fault rule template for each action that injects a fault."""
 
 
 def rules_for(order: str, node: NodeId) -> list[str]:
-    """For the messages of a node.
+    """Return the fault rules that apply `action` to `node`.
 
     Raises:
-        ValueError: there is no such order.
+        ValueError: The action does not inject or heal a fault.
     """
     if order not in (MEND, *RULES):
         raise ValueError(f"there is no button {order!r}")
@@ -26,5 +26,5 @@ def rules_for(order: str, node: NodeId) -> list[str]:
 
 
 def trouble_of(rules: Sequence[str]) -> str:
-    """Which order has brought a node to these rules for its messages; "": there are none."""
+    """Return the action that corresponds to a node's fault rules, or "" if it has none."""
     return CUT if "partition" in " ".join(rules) else SLOW if rules else ""

@@ -1,4 +1,4 @@
-"""`--application`, as all programs take it that make a cluster."""
+"""The `--application` option shared by the programs that create clusters."""
 
 from typing import Any
 
@@ -8,13 +8,13 @@ from paxos_twisted.apps.registry import APPLICATIONS, find
 
 
 class ApplicationType(click.Choice[str]):
-    """The name of an application. One that does not lie here is loaded."""
+    """A Click parameter type for an application name or path."""
 
     def __init__(self) -> None:
         super().__init__(list(APPLICATIONS))
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        """See `find`."""
+        """Return the application's name, importing the application if it is not built in."""
         try:
             app = find(value)
         except ValueError as error:

@@ -1,7 +1,6 @@
-"""The rules of an application that has written down none: what its state machine does when nobody replicates it.
+"""The fallback checker model: an unreplicated instance of the application's own state machine.
 
-That shows whether a cluster is one machine to its clients, and whether each request is done once. It does not show
-whether the state machine is right.
+This model can verify linearizability and exactly-once execution. It cannot find bugs in the state machine itself.
 """
 
 from collections.abc import Callable, Hashable, Sequence
@@ -13,14 +12,14 @@ from paxos_twisted.apps.model import Operation, Rules, State
 from paxos_twisted.statemachine.application import Application
 
 EVERYTHING: Final = "everything"
-"""The one key of an application whose operations do not name one key each."""
+"""The single key used when the history cannot be partitioned by key."""
 
 ANY: Final = None
-"""Nobody knows: the cluster was in use before the history began. Then every answer is right."""
+"""The unknown state of a cluster that was in use before the history began. It accepts every result."""
 
 
 class RulesOfStateMachine(Rules[Any, Any]):
-    """A key's value is all rows of a state machine that knows of this key only, encoded."""
+    """A model in which each key's value is the encoded tables of a state machine containing only that key."""
 
     learns = False
 
@@ -35,20 +34,18 @@ class RulesOfStateMachine(Rules[Any, Any]):
         self._held = self._empty = self._rows()
 
     def prepare(self, operations: Sequence[Operation[Any, Any]]) -> None:
-        """See whether each operation touches one key, and says so in its footprint. Then the search is much faster."""
+        """Partition the state by key if every operation touches exactly one, which makes the search much faster."""
         footprints = [self._machine.footprint(operation.op) for operation in operations]
         self._is_by_key = all(len(one.keys) == 1 and not one.everything for one in footprints)
 
     def keys(self, op: Any, result: Any) -> tuple[Hashable, ...]:
-        """The key, or everything."""
         return self._machine.footprint(op).keys if self._is_by_key else (EVERYTHING,)
 
     def initial(self, key: Hashable) -> Hashable:
-        """No rows."""
         return self._empty if self.fresh else ANY
 
     def step(self, state: State, op: Any, result: Any) -> State | None:
-        """Lay the rows into the state machine, and let it work."""
+        """Load `state` into the state machine, apply `op` and compare the result."""
         (rows,) = state
         if rows is ANY:
             return state
@@ -56,18 +53,16 @@ class RulesOfStateMachine(Rules[Any, Any]):
             self._lay(rows)
         try:
             got = self._machine.apply(op, 0)
-        except Exception:  # a cluster refuses it, and it leaves no trace
+        except Exception:  # A cluster would roll back and reject the operation.
             self._lay(rows)
             return state if result is None else None
         self._held = self._rows()
         return None if result is not None and got != result else (self._held,)
 
     def is_read(self, op: Any, result: Any) -> bool:
-        """The state machine says so."""
         return self._machine.is_read(op)
 
     def say_value(self, key: Hashable, value: Hashable) -> str:
-        """Its rows."""
         if not isinstance(value, bytes):
             return f"{key} may be anything"
         return f"{key} holds {', '.join(str(row) for table in self._decode(value) for row in table) or 'nothing'}"

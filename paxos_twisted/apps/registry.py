@@ -1,8 +1,8 @@
-"""The applications, by the name that the cluster configuration gives them.
+"""Lookup and lazy loading of applications.
 
-An application is a Python module. Its parts are the state machine, the rules for the checker, what its users ask for,
-and its words on the command line. Each is a class that says by its base what it is, in the module itself or in a file
-of its folder. docs/new-application.md shows how to write one, and that it need not lie here.
+An application is a module or package that defines a state machine and, optionally, a checker model, an operation
+generator and a CLI. Each component is identified by its base class. Applications can live outside this package; see
+`docs/new-application.md`.
 """
 
 import inspect
@@ -22,41 +22,45 @@ if TYPE_CHECKING:
     from paxos_twisted.apps.cli import ClientSide
 
 WITH_PROGRAM: Final = ("bank", "kv", "chat", "auction")
-"""These have a client program of their own. All others share `paxosclient`."""
+"""The applications that have a dedicated client program. All others use `paxosclient`."""
 
 ENTRY_POINTS: Final = "paxos_twisted.applications"
-"""In this group an installed package gives a name to the module of its application."""
+"""The entry point group in which installed packages register application modules."""
 
 
 class App:
-    """An application. Each part is loaded when somebody needs it: a node needs no words."""
+    """A registered application. Components are imported on demand, so a node never loads the CLI."""
 
     def __init__(self, name: str, module: str, place: str) -> None:
         self.name = name
         self.place = place
-        """What a cluster configuration writes, so that everybody finds it: the name, or the path of a file."""
+        """The name or absolute path that identifies the application in a cluster configuration."""
         self._module = module
 
     def state_machine(self) -> Application:
-        """A new one, without any state."""
+        """Create an empty state machine."""
         machine = self._part("state_machine", Application)
         machine.name = self.name
         made: Application = machine()
         return made
 
     def rules(self, *, fresh: bool = True) -> Rules[Any, Any]:
-        """How the checker sees it. `fresh`: there was no state when the history began; else it may have been any."""
+        """Create the checker model, falling back to `StateMachineModel` if the application defines none.
+
+        Args:
+            fresh: True if the state was empty at the start of the history, False if it is unknown.
+        """
         made = _part(self._module, "model", Rules)
         return RulesOfStateMachine(self.state_machine, fresh=fresh) if made is None else made(fresh=fresh)
 
     def users(self) -> Users:
-        """What they ask for."""
+        """Create the random operation generator."""
         made: Users = self._part("generator", Users)()
         return made
 
     def words(self) -> "ClientSide":
-        """How people type operations and read answers."""
-        from paxos_twisted.apps.cli import ClientSide  # noqa: PLC0415 - a node needs no command line
+        """Create the application's `AppCli`."""
+        from paxos_twisted.apps.cli import ClientSide  # noqa: PLC0415 - nodes do not need the CLI
 
         made: ClientSide = self._part("cli", ClientSide)()
         made.application = self.name
@@ -64,12 +68,12 @@ class App:
 
     @property
     def program(self) -> str:
-        """What people type to be its clients."""
+        """The shell command that runs the application's client."""
         return f"{self.name}client" if self.name in WITH_PROGRAM else f"paxosclient {self.typed}"
 
     @property
     def typed(self) -> str:
-        """How one names it here, on a command line."""
+        """The application's spec, relative to the working directory where possible."""
         return self.place.removeprefix(f"{Path.cwd()}/")
 
     def _part(self, file: str, base: Any) -> type[Any]:
@@ -81,7 +85,7 @@ class App:
 
 @cache
 def _part(module: str, file: str, base: Any) -> type[Any] | None:
-    """The class that inherits from `base`: in the module, or in a file of its folder."""
+    """Return the subclass of `base` defined in `module` or its `submodule`, or None."""
     for name in (module, f"{module}.{file}"):
         if name != module and (not hasattr(sys.modules[module], "__path__") or find_spec(name) is None):
             continue
@@ -94,23 +98,29 @@ def _part(module: str, file: str, base: Any) -> type[Any] | None:
 _FOLDERS: Final = sorted(file.parent.name for file in Path(__file__).parent.glob("*/__init__.py"))
 
 APPLICATIONS: Final = {name: App(name, f"{__package__}.{name}", name) for name in (*WITH_PROGRAM, *_FOLDERS)}
-"""Each folder here is one."""
+"""Applications by name: every subpackage of this package, plus those loaded by `find_application`."""
 
 
 def _announced(name: str) -> str | None:
-    """The module that an entry point of this name stands for."""
-    from importlib.metadata import entry_points  # noqa: PLC0415 - it loads slowly, and few need it
+    """Return the module registered under the entry point `name`, or None."""
+    from importlib.metadata import entry_points  # noqa: PLC0415 - slow to import and rarely needed
 
     return next((point.module for point in entry_points(group=ENTRY_POINTS, name=name)), None)
 
 
 def find(text: str, folder: Path = Path()) -> App | None:
-    """An application by its name; by that of an entry point in `ENTRY_POINTS`, or of an installed module; or by the
-    path of a Python file or folder, which begins in `folder`. It is in `APPLICATIONS` afterwards. None: there is no
-    such application.
+    """Load an application and register it in `APPLICATIONS`.
+
+    Args:
+        text: The name of a registered application, entry point or installed module, or the path to a Python file or
+            package.
+        base_dir: The directory against which a relative path is resolved.
+
+    Returns:
+        The application, or None if the name is unknown.
 
     Raises:
-        ValueError: nothing is at this path, or no application.
+        ValueError: The path does not exist, the module is not a valid application, or its name is already in use.
     """
     if text in APPLICATIONS:
         return APPLICATIONS[text]
@@ -137,7 +147,7 @@ def find(text: str, folder: Path = Path()) -> App | None:
         machine.name = name
     try:
         machine()
-    except TypeError as error:  # a method is missing
+    except TypeError as error:  # An abstract method is not implemented.
         raise ValueError(f"{place} is no application yet: {error}") from error
     app = App(machine.name, module, place)
     if APPLICATIONS.setdefault(app.name, app).place != place:

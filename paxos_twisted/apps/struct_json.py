@@ -1,6 +1,9 @@
-"""Tagged structs as JSON objects, for histories and reports: the struct's name is the `kind`, bytes are hexadecimal.
+"""JSON conversion of tagged structs for histories and reports.
 
-Post("hall", b"…", "ann", "hi")  <->  {"kind": "post", "room": "hall", "id": "0f…", "author": "ann", "body": "hi"}
+The class name becomes the `kind` field, and bytes are encoded in hexadecimal::
+
+    Post("hall", b"…", "ann", "hi")
+    {"kind": "post", "room": "hall", "id": "0f…", "author": "ann", "body": "hi"}
 """
 
 from collections.abc import Container
@@ -14,27 +17,27 @@ Json = dict[str, object]
 
 
 def to_json(value: msgspec.Struct, hidden: Container[str] = ()) -> Json:
-    """A struct as a JSON object, without the fields `hidden`."""
+    """Convert a struct to a JSON object, omitting the fields in `exclude`."""
     return {"kind": kind_of(type(value))} | _fields(value, hidden)
 
 
 def kind_of(struct: type) -> str:
-    """The word for a struct: AuctionStatus is "auction-status"."""
+    """Return a struct's class name in kebab case, such as "auction-status" for `AuctionStatus`."""
     name = struct.__name__
     return "".join(f"-{letter.lower()}" if letter.isupper() and i else letter.lower() for i, letter in enumerate(name))
 
 
 class StructReader(Generic[Value]):
-    """Reads what `to_json` has written."""
+    """A decoder for the output of `to_json`."""
 
     def __init__(self, *structs: type[Value]) -> None:
         self._structs = {kind_of(struct): struct for struct in structs}
 
     def read(self, raw: bytes) -> Value:
-        """Decode a JSON object.
+        """Decode a JSON object into the struct named by its `kind`.
 
         Raises:
-            msgspec.DecodeError: it is none of the structs.
+            msgspec.DecodeError: The object does not match any of the structs.
         """
         line = msgspec.json.decode(raw, type=dict[str, object])
         kind = line.pop("kind", None)

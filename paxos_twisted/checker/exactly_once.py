@@ -1,7 +1,7 @@
-"""A cheap check beside linearizability: it needs no search, and names the guilty request at once.
+"""Validation of individual results, as a cheap complement to the linearizability check.
 
-It returns sentences, one per finding; an empty list means that nothing was found. A history that passes it may still be
-wrong.
+This check needs no search and identifies the offending request directly. A history that passes it may still violate
+linearizability.
 """
 
 from collections.abc import Iterable
@@ -10,11 +10,11 @@ from typing import Any
 from paxos_twisted.apps.model import Operation, Rules
 
 FINDINGS_MAX = 20
-"""Nobody reads more; a last sentence says how many there were."""
+"""Maximum number of findings to list. A final entry reports how many were omitted."""
 
 
 def check_answers(operations: Iterable[Operation[Any, Any]], rules: Rules[Any, Any]) -> list[str]:
-    """Each answer is one that the application can give to that request in some state."""
+    """Return a message for each result that the application cannot produce for its request in any state."""
     findings = []
     for operation in operations:
         op, result = operation.op, operation.result

@@ -1,4 +1,4 @@
-"""A violation in words: what cannot be explained, what the state was by then, and what came before."""
+"""Human-readable explanations of linearizability violations."""
 
 from collections.abc import Sequence
 from typing import Generic
@@ -9,11 +9,11 @@ from paxos_twisted.checker.verdict import Outcome, Reached, Verdict, Violation
 from paxos_twisted.common.sanitize import visible
 
 LISTED_MAX = 8
-"""Operations named in one list."""
+"""Maximum number of operations in each list of an explanation."""
 
 
 def explain(verdict: Verdict[Op, Result], history: History[Op, Result], language: Rules[Op, Result]) -> list[str]:
-    """The lines of an explanation; none for a history that is ok and has no findings."""
+    """Return the lines that explain `verdict`, or an empty list if the history passed every check."""
     lines = [f"Finding: {finding}." for finding in verdict.findings]
     if verdict.violation is not None:
         words = _Words(history, language)
@@ -76,13 +76,14 @@ class _Words(Generic[Op, Result]):
         return lines
 
     def operation(self, operation: Operation[Op, Result]) -> str:
-        """One operation in one line: what, with which end, whose, when and where in the file."""
+        """Format an operation on one line, with its outcome, client, time interval and source location."""
         end: str = operation.outcome if operation.outcome != "open" else "unknown: never answered"
         if operation.result is not None:
             end = self.language.say_result(operation.op, operation.result)
         elif operation.reason:
             end += f": {operation.reason}"
-        times = f", from {self.time(operation.call)}" if operation.call or operation.end else ""  # else there are none
+        # Timestamps are optional in a history.
+        times = f", from {self.time(operation.call)}" if operation.call or operation.end else ""
         if times and operation.end is not None:
             times += f" to {self.time(operation.end)}"
         lines = [str(line) for line in (operation.call_line, operation.end_line) if line]

@@ -1,12 +1,13 @@
-"""A history: what clients asked, what they were told, and when. Recorded in memory, or read from JSON lines.
+"""Client histories: timestamped invocations and completions, recorded in memory or read from JSON Lines.
 
-One line an event, as `docs/linearizability.md` describes it. Our clients write all of this:
+Each line is one event, as described in `docs/linearizability.md`. The bundled clients write every field::
 
     {"type": "invoke", "time": 17, "process": 0, "client": 5, "seq": 1, "op": {"kind": "deposit", …}}
     {"type": "ok", "time": 21, "process": 0, "client": 5, "seq": 1, "op": {…}, "result": {…}}
 
-An operation has three ends: *ok* (answered), *fail* (certainly not applied) and *unknown* (may be applied, now, later
-or never). One that was invoked and never ended, because its client died, is unknown too.
+An operation completes as *ok* (it returned a result), *fail* (it was definitely not applied) or *unknown* (it may take
+effect at any time, or never). An operation that never completes, for example because its client crashed, is treated as
+unknown.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -19,44 +20,46 @@ from msgspec import UNSET, Meta, UnsetType
 from paxos_twisted.apps.model import Op, Operation, Outcome, Result, Rules
 
 LINE_BYTES_MAX = 1024 * 1024
-"""A longer line is no event of ours: a command has at most COMMAND_BYTES_MAX bytes."""
+"""Maximum line length. Valid events are shorter, because commands are limited to `COMMAND_BYTES_MAX`."""
 
 OPERATIONS_MAX = 5_000_000
-"""About a kilobyte each: more do not fit the memory of a small machine."""
+"""Maximum number of operations in a history. Each takes about 1 KB of memory."""
 
 Kind = Literal["invoke", "ok", "fail", "unknown"]
 
 
 class HistoryError(Exception):
-    """The history contradicts itself or cannot be read; the text says where."""
+    """The history is malformed or inconsistent."""
 
 
 class History(Generic[Op, Result]):
-    """The recorder, and what it has recorded.
+    """A recorded sequence of operations.
 
-    Events come in the order in which they happened: where two have the same time, this order decides. `operations` is
-    in the order of invocation within each file.
+    Events must be recorded in the order in which they occurred, which breaks ties between equal timestamps. Within each
+    source file, `operations` is in invocation order.
     """
 
     def __init__(self) -> None:
         self.operations: list[Operation[Op, Result]] = []
         self.sources: list[str] = []
-        """Names of the files read."""
+        """Names of the source files."""
         self.newest: dict[int, int] = {}
-        """Client -> the number of its last request."""
+        """Sequence number of the latest request, by client ID."""
         self.notes: list[str] = []
-        """What was strange but harmless, one sentence each."""
+        """Warnings about non-fatal problems in the input."""
         self._index: dict[tuple[int, int], int] = {}
         self._marks: list[tuple[int, int, int]] = []
-        """(time, source, i) for the call of operation i, (time, source, ~i) for its end."""
+        """`(time, source, i)` for the invocation of operation i, and `(time, source, ~i)` for its completion."""
 
     def invoke(
         self, process: int, client: int, seq: int, op: Op, time: int, *, source: int = 0, line: int = 0
     ) -> Operation[Op, Result]:
-        """Request `seq` of `client` is about to be sent for the first time.
+        """Record that request `seq` of `client` is about to be sent for the first time.
+
+        Retries are not new invocations.
 
         Raises:
-            HistoryError: that request was invoked before (a repetition of a request is not a new invocation).
+            HistoryError: The request was already invoked, or the history is full.
         """
         before = self._index.get((client, seq))
         if before is not None:
@@ -74,36 +77,38 @@ class History(Generic[Op, Result]):
         return operation
 
     def ok(self, process: int, client: int, seq: int, result: Result, time: int, *, line: int = 0) -> None:
-        """The request was answered with `result`.
+        """Record that the request returned `result`.
 
         Raises:
-            HistoryError: it was never invoked, by another process, later, or has ended already. So do all three.
+            HistoryError: The request was never invoked, was invoked by another process or after `time`, or has already
+                completed. `fail` and `unknown` raise in the same cases.
         """
         self._end(process, client, seq, "ok", time, line).result = result
 
     def fail(self, process: int, client: int, seq: int, reason: str, time: int, *, line: int = 0) -> None:
-        """The request was certainly not applied, and will not be."""
+        """Record that the request was not applied and never will be."""
         self._end(process, client, seq, "fail", time, line).reason = reason
 
     def unknown(self, process: int, client: int, seq: int, reason: str, time: int, *, line: int = 0) -> None:
-        """The client gave up: the request may have been applied, may still be, or never."""
+        """Record that the client gave up on the request, which may or may not take effect."""
         self._end(process, client, seq, "unknown", time, line).reason = reason
 
     def find(self, client: int, seq: int) -> Operation[Op, Result] | None:
-        """The operation of that request, None if it was never invoked."""
+        """Return the operation for a request, or None if it was never invoked."""
         index = self._index.get((client, seq))
         return None if index is None else self.operations[index]
 
     def events(self) -> list[int]:
-        """Calls and answers in the order of time: i is the call of operation i, ~i its answer.
+        """Return the events in time order, as i for the invocation of operation i and ~i for its response.
 
-        Failed operations do not occur, unknown ones have no answer. Events of different files at the same nanosecond
-        happened in an order that nobody knows: all their calls come first, so that they count as concurrent.
+        Failed operations are omitted, and unknown operations have no response. Simultaneous events from different files
+        have no known order, so their invocations are sorted first, which makes the operations concurrent.
         """
         operations = self.operations
         ordered: list[int] = []
         ties: list[tuple[int, int, int]] = []
-        for mark in [*sorted(self._marks, key=_time_of), (-1, 0, 0)]:  # the last one closes the last group
+        # The sentinel flushes the last group of ties.
+        for mark in [*sorted(self._marks, key=_time_of), (-1, 0, 0)]:
             if ties and mark[0] != ties[0][0]:
                 if len(ties) > 1 and len({source for _, source, _ in ties}) > 1:
                     ties.sort(key=_is_end)
@@ -117,7 +122,7 @@ class History(Generic[Op, Result]):
         ]
 
     def count(self, outcome: Outcome) -> int:
-        """Number of operations that ended like this."""
+        """Return the number of operations with the given outcome."""
         return sum(operation.outcome == outcome for operation in self.operations)
 
     def _end(
@@ -149,11 +154,11 @@ class _Line(msgspec.Struct):
     type: Kind
     process: int
     time: Annotated[int, Meta(ge=0)] | None = None
-    """None: the order of the lines says enough."""
+    """Timestamp in nanoseconds. If omitted, events are ordered by line number."""
     client: Annotated[int, Meta(ge=0)] | None = None
-    """None: the process has one name only."""
+    """Client ID. Defaults to `process`."""
     seq: Annotated[int, Meta(ge=1)] | None = None
-    """None: a client asks one thing after the other."""
+    """Sequence number. If omitted, the client is assumed to have one request in flight at a time."""
     op: msgspec.Raw | UnsetType = UNSET
     result: msgspec.Raw | UnsetType = UNSET
     reason: str = ""
@@ -163,13 +168,13 @@ _decode = msgspec.json.Decoder(_Line).decode
 
 
 def read_history(paths: Sequence[Path | str], language: Rules[Op, Result]) -> History[Op, Result]:
-    """Read one history from files that clients on one host wrote (one clock), line by line.
+    """Merge files whose timestamps come from the same clock into one history.
 
-    A last line without an end that cannot be read is what a killed client leaves behind: it is noted and left out.
+    A killed client can leave a truncated last line, which is skipped with a warning.
 
     Raises:
-        HistoryError: a line is malformed or contradicts an earlier one; the text starts with file:line.
-        OSError: a file cannot be read.
+        HistoryError: A line is malformed or contradicts an earlier one. The message starts with `file:line`.
+        OSError: A file cannot be read.
     """
     history: History[Op, Result] = History()
     for source, path in enumerate(paths):
@@ -180,7 +185,7 @@ def read_history(paths: Sequence[Path | str], language: Rules[Op, Result]) -> Hi
 
 
 def write_history(history: History[Op, Result], language: Rules[Op, Result]) -> Iterator[bytes]:
-    """Yield the history as lines (with their ends) that `read_history` reads back, in the order of the events."""
+    """Yield the events in time order, as newline-terminated lines that `read_history` accepts."""
     encode = msgspec.json.encode
     for time, _, event in sorted(history._marks, key=_time_of):
         operation = history.operations[event if event >= 0 else ~event]

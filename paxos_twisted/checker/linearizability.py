@@ -1,12 +1,14 @@
-"""Is a history linearizable? Yes, no with a reason, or unknown. See `docs/linearizability.md`.
+"""Staged linearizability checker. See `docs/linearizability.md`.
 
-Deciding is NP-complete [Gibbons & Korach 1997], so the search is staged, and each stage says only what it has proved:
+The problem is NP-complete [Gibbons & Korach 1997], so the search runs in stages of increasing cost:
 
-1. *lazy*: few unseen operations are tried. Success is a linearization: yes. Failure is a no only where nothing was cut.
-2. *parts*: a few keys alone, with the weaker operations of `Model.parts`. Failure is a no, and a short explanation.
-3. *wider*, then *complete*: more is tried, then everything.
+1. *lazy* tries only a few operations with unknown outcomes. Success proves linearizability. Failure proves a
+   violation only if nothing was pruned.
+2. *parts* checks the projection of the history onto a few keys, using the model's weaker per-key operations.
+   Failure proves a violation and yields a short counterexample.
+3. *wider* raises the limits of the lazy stage, and *complete* removes them.
 
-The budget is counted in steps of the model, so that the verdict is the same on every machine.
+The budget counts model steps instead of time, so the verdict is the same on every host.
 """
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
@@ -18,25 +20,26 @@ from paxos_twisted.checker.search import COMPLETE, Budget, BudgetExhausted, Dead
 from paxos_twisted.checker.verdict import Outcome, Reached, Verdict, Violation
 
 BUDGET_STEPS = 10_000_000
-"""Half a minute to a minute of one core. A history without trouble takes a few steps an operation."""
+"""Default step budget: 30 to 60 seconds on one core. A typical history needs a few steps per operation."""
 
 LAZY = Level(slack=0, unseen_max=3, nodes_max=5_000, width=256)
 WIDER = Level(slack=1, unseen_max=6, nodes_max=100_000, width=8_192)
 
 SHORTEN_STEPS = 200_000
 SHORTEN_KEYS_MAX = 16
-"""How hard a shorter explanation is looked for, beside the budget: about a second at the most."""
+"""Maximum number of keys to try removing from a counterexample. Shrinking does not count against the budget."""
 
 FAILED_SHOWN = 4
-"""Failed operations in an explanation."""
+"""Maximum number of failed operations in an explanation."""
 
 
 def check_linearizable(
     model: Model[Op, Result], history: History[Op, Result], budget: int = BUDGET_STEPS
 ) -> Verdict[Op, Result]:
-    """Search for a linearization of `history`, in at most `budget` steps of `model`.
+    """Search for a linearization of `history`, using at most `budget` steps of `model`.
 
-    An unknown operation takes effect at any time after its call, or never; a failed one never.
+    An operation with an unknown outcome may take effect at any time after its invocation, or never. A failed operation
+    never takes effect.
     """
     return _Check(model, history, budget).run()
 
@@ -51,7 +54,7 @@ class _Check(Generic[Op, Result]):
         self.budget = budget
         self.spent = 0
         self.dead: _Found[Op, Result] | None = None
-        """The way the last unrestricted stage ended, if it ran out of configurations."""
+        """The most recent search that ran out of configurations, if any."""
         self._touching: dict[Hashable, list[int]] = {}
 
     def run(self) -> Verdict[Op, Result]:
@@ -83,7 +86,7 @@ class _Check(Generic[Op, Result]):
         return stage
 
     def _parts(self, allowance: int) -> Outcome:
-        """Look for a violation that shows on few keys, first on those on which the lazy search ended."""
+        """Look for a violation in projections onto a few keys, starting with the keys where the lazy stage failed."""
         stop = self.spent + allowance
         suspects = self.dead.dead.keys if self.dead is not None else ()
         touching = self._touching_keys()
@@ -102,7 +105,7 @@ class _Check(Generic[Op, Result]):
         return Outcome.OK if complete and self._is_by_key() else Outcome.UNKNOWN
 
     def _violation(self, stage: str) -> Verdict[Op, Result]:
-        """The verdict, with the shortest explanation that a small effort finds."""
+        """Build the verdict for a violation, spending a bounded effort on shrinking the counterexample."""
         assert self.dead is not None
         found = self.dead
         steps = self.spent
@@ -113,7 +116,7 @@ class _Check(Generic[Op, Result]):
         return Verdict(Outcome.VIOLATION, stage, steps, self._describe(found))
 
     def _shorten(self, found: "_Found[Op, Result]") -> "_Found[Op, Result]":
-        """Leave out keys as long as the violation shows without them."""
+        """Remove keys from the counterexample as long as the violation persists."""
         for key in found.dead.keys[:SHORTEN_KEYS_MAX]:
             fewer = [other for other in found.dead.keys if other != key]
             if fewer:
@@ -121,7 +124,11 @@ class _Check(Generic[Op, Result]):
         return found
 
     def _restricted(self, keys: Sequence[Hashable], allowance: int) -> "tuple[_Found[Op, Result] | None, bool]":
-        """Check what the history says of `keys`. Returns the violation if there is one, and whether it was decided."""
+        """Check the projection of the history onto `keys`.
+
+        Returns:
+            The failed search if there is a violation (otherwise None), and whether the check was conclusive.
+        """
         touching = self._touching_keys()
         inside = set(keys)
         tasks: list[Task[Op, Result]] = []
@@ -146,7 +153,7 @@ class _Check(Generic[Op, Result]):
         return (None if dead is None else _Found(dead, tasks, restricted=True)), True
 
     def _inside(self, index: int, inside: set[Hashable]) -> list[Task[Op, Result]] | None:
-        """What an operation does to the keys `inside`; None when that cannot be said without the others."""
+        """Project an operation onto `key_set`, or return None if the model cannot decompose it."""
         op, result = self.operations[index].op, self.operations[index].result
         keys = self.model.keys
         if inside.issuperset(keys(op, result)):
@@ -164,7 +171,7 @@ class _Check(Generic[Op, Result]):
             self.spent += allowance - max(budget.left, 0)
 
     def _touching_keys(self) -> dict[Hashable, list[int]]:
-        """For each key, the events of the operations that touch it, as places in `events`."""
+        """Map each key to the indexes in `events` of the operations that access it."""
         if not self._touching:
             for at, event in enumerate(self.events):
                 operation = self.operations[event if event >= 0 else ~event]
@@ -173,7 +180,7 @@ class _Check(Generic[Op, Result]):
         return self._touching
 
     def _is_by_key(self) -> bool:
-        """Whether every operation touches one key only, so that the keys can be judged alone."""
+        """Return whether every operation accesses exactly one key, so that keys can be checked independently."""
         return all(len(self.model.keys(operation.op, operation.result)) == 1 for operation in self.operations)
 
     def _describe(self, found: "_Found[Op, Result]") -> Violation[Op, Result]:
@@ -204,7 +211,7 @@ class _Check(Generic[Op, Result]):
 
 
 class _Found(Generic[Op, Result]):
-    """A search that ran out of configurations, and what it searched."""
+    """A search that ran out of configurations, together with its input."""
 
     def __init__(self, dead: Dead[Op, Result], tasks: Sequence[Task[Op, Result]], *, restricted: bool) -> None:
         self.dead = dead

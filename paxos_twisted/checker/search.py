@@ -1,23 +1,24 @@
-"""The search for a linearization: configurations, kept apart by key, advanced at each answer.
+"""Just-in-time linearization search over configurations that are factored by key.
 
-**Just in time** [Lowe 2017]. An operation need not be placed before its answer arrives: any linearization can be cut
-behind each answered operation. So we read calls and answers in the order of time and keep every configuration (which
-open operations are placed, and the state) that the answers so far allow. When the answer of X arrives, each
-configuration without X is extended by open operations that end in X. No configuration left: not linearizable.
+**Just-in-time linearization** [Lowe 2017]. An operation need not be linearized before its response arrives. The search
+therefore processes events in time order and keeps every configuration (a state, plus the set of pending operations
+already linearized) that is consistent with the responses so far. When X returns, each configuration without X is
+extended by sequences of pending operations that end in X. If no configuration remains, the history is not linearizable.
 
-**By key** [after Horn & Kroening 2015]. The set of configurations is kept as a product of factors, each for its own
-keys. Only operations that touch keys of several factors join them, and when that is decided they part again. So an
-uncertainty about one account is not multiplied by the one about another.
+**Factoring by key** [after Horn & Kroening 2015]. The set of configurations is stored as a product of factors over
+disjoint keys. An operation that spans several factors joins them, and they split again once it is resolved. Uncertainty
+about one key is therefore not multiplied by uncertainty about another.
 
-**Only what matters.** Of the sequences that end in X we keep those in which every other operation is followed by one
-that shares a key with it, up to X: the others can as well come later. Reads are placed as soon as they fit: whatever
-can happen then, can happen after them, too. Operations whose answer nobody saw can always be placed later: of two
-configurations with the same state the one that has used fewer of them allows everything that the other allows.
+**Partial-order reduction.** A sequence that ends in X is kept only if each operation in it is linked to X by a chain of
+later operations with shared keys; any other operation can be linearized after X instead. Reads are linearized as soon
+as they match, because they do not restrict what can follow. Unknown operations (those without a response) can always be
+linearized later, so of two configurations with the same state, one that has used a subset of the other's unknown
+operations dominates it.
 
-**In their order.** Operations that can take effect in one order only are tried in that order, see `Ranked`.
+**Ranking.** Operations that can take effect in only one order are tried in that order. See `RankedModel`.
 
-**Lazily.** A `Level` bounds how many unseen operations are tried; a factor from which something was left out is *cut*.
-If an uncut factor runs out of configurations the history is not linearizable; if a cut one does, we do not know.
+**Pruning.** `SearchLimits` bounds the search, and a factor from which configurations were dropped is marked as pruned.
+Running out of configurations proves a violation only if the factor was not pruned.
 """
 
 from collections import deque
@@ -28,53 +29,53 @@ from typing import Generic, NamedTuple, TypeVar
 from paxos_twisted.apps.model import Model, Op, Ranked, Result, State
 
 Config = tuple[State, int]
-"""Values of a factor's keys, and which of the open operations are placed, as bits."""
+"""The values of a factor's keys, and a bitmask of the pending operations that are already linearized."""
 
 
 class Task(NamedTuple, Generic[Op, Result]):
-    """One operation to place."""
+    """An operation to linearize."""
 
     op: Op
     result: Result | None
-    """None: nobody saw the answer."""
+    """The observed result, or None if the outcome is unknown."""
     origin: int
-    """Number of the operation in the history that it stands for."""
+    """Index of the history operation that this task was derived from."""
 
 
 class Level(NamedTuple):
-    """How much is tried before something is left out."""
+    """Bounds beyond which the search is pruned."""
 
     slack: int
-    """Unseen operations placed before an answered one beyond the smallest number that explains its answer."""
+    """Number of unknown operations to try beyond the minimum that explains a response."""
     unseen_max: int
-    """Unseen operations placed before one answered operation."""
+    """Maximum number of unknown operations to linearize for one response."""
     nodes_max: int
-    """Configurations looked at for one answer."""
+    """Maximum number of configurations to visit for one response."""
     width: int
-    """Configurations kept in one factor."""
+    """Maximum number of configurations in a factor."""
 
 
 CONFIGS_SHOWN = 4
-"""Configurations in an explanation; nobody reads more."""
+"""Maximum number of configurations in an explanation."""
 
 PLACED_SHOWN = 6
-"""Earlier operations in an explanation."""
+"""Maximum number of preceding operations in an explanation."""
 
 UNBOUNDED = 2**62
 COMPLETE = Level(UNBOUNDED, UNBOUNDED, UNBOUNDED, UNBOUNDED)
-"""Nothing is left out."""
+"""Limits for an exhaustive search."""
 
 
 KEYS_A_STEP = 16
-"""A step costs one more for so many further keys: who lists hundreds of keys looks at all of them."""
+"""Number of keys that cost one extra step. This accounts for operations, such as listings, that access many keys."""
 
 
 class BudgetExhausted(Exception):
-    """The steps allowed are used up."""
+    """The search has used up its step budget."""
 
 
 class Budget:
-    """Steps of the search that may still be taken: a measure of time that is the same on every machine."""
+    """A counter of remaining search steps, which serves as a deterministic time limit."""
 
     __slots__ = ("left",)
 
@@ -82,10 +83,10 @@ class Budget:
         self.left = steps
 
     def take(self, steps: int) -> None:
-        """Pay for `steps`.
+        """Deduct `steps` from the budget.
 
         Raises:
-            BudgetExhausted: there are not that many left.
+            BudgetExhaustedError: Fewer than `steps` steps remain.
         """
         self.left -= steps
         if self.left < 0:
@@ -93,7 +94,7 @@ class Budget:
 
 
 class Open(Generic[Op, Result]):
-    """An operation that was called and is not yet placed in every configuration."""
+    """An invoked operation that is not yet linearized in every configuration."""
 
     __slots__ = ("bit", "closed", "is_read", "keys", "number", "op", "rank", "result", "twin")
 
@@ -107,32 +108,31 @@ class Open(Generic[Op, Result]):
         self.bit = bit
         self.is_read = is_read
         self.closed = False
-        """Placed in every configuration."""
+        """Whether the operation is linearized in every configuration."""
         self.rank: int | None = None
-        """See `Ranked`."""
+        """Position in the order required by a `RankedModel` model, or None if the operation is unranked."""
         self.twin: Open[Op, Result] | None = None
-        """The same unseen operation, called earlier. The two cannot be told apart, so that one is placed first."""
+        """An identical unknown operation that was invoked earlier. By symmetry, that one is linearized first."""
 
 
 class Dead(NamedTuple, Generic[Op, Result]):
-    """No configuration can be extended by this operation."""
+    """A response that no configuration can explain, with context for reporting it."""
 
     number: int
-    """Of the task whose answer cannot be explained."""
+    """Index of the task whose response cannot be explained."""
     cut: bool
-    """Something had been left out: a larger level may find a way."""
+    """Whether the search was pruned, in which case higher limits may still find a linearization."""
     keys: tuple[Hashable, ...]
     configs: Sequence[tuple[State, tuple[int, ...]]]
-    """The last configurations reached, at most CONFIGS_SHOWN: values of `keys`, and the tasks placed in this
-    one but not in all."""
+    """Up to `CONFIGS_SHOWN` final configurations: the values of `keys`, and the pending tasks linearized in each."""
     open: tuple[int, ...]
-    """The tasks that were tried before it."""
+    """The concurrent tasks that were candidates to precede the failing task."""
     placed: tuple[int, ...]
-    """The last tasks on `keys` that are placed in every configuration, about in the order of their effects."""
+    """The most recent tasks on `keys` that are linearized in every configuration, in approximate order."""
 
 
 class _Seen:
-    """Configurations that were met, and those that they dominate."""
+    """A set of visited configurations, which also covers the configurations that they dominate."""
 
     __slots__ = ("_budget", "_met", "_unseen")
 
@@ -142,7 +142,7 @@ class _Seen:
         self._budget = budget
 
     def is_new(self, values: State, placed: int) -> bool:
-        """Whether none with the same values and answered operations, and as few unseen ones, was asked for before."""
+        """Add a configuration and return True, unless a visited configuration equals or dominates it."""
         mine = placed & self._unseen
         kept = self._met.get((values, placed ^ mine))
         if kept is None:
@@ -156,13 +156,13 @@ class _Seen:
 
 
 class _Factor:
-    """The configurations over some keys, independent of all other keys."""
+    """The possible configurations of a set of keys, independent of all other keys."""
 
     __slots__ = ("configs", "cut", "keys")
 
     def __init__(self, keys: tuple[Hashable, ...], configs: list[Config], cut: bool) -> None:
         self.keys = keys
-        self.configs = configs  # never empty between two events
+        self.configs = configs  # Never empty between events.
         self.cut = cut
 
 
@@ -170,7 +170,7 @@ _Found = TypeVar("_Found")
 
 
 class _Path(NamedTuple, Generic[_Found]):
-    """How a configuration was reached, backwards."""
+    """A linked list of the operations that led to a configuration, most recent first."""
 
     before: "_Path[_Found] | None"
     placed: _Found
@@ -178,7 +178,7 @@ class _Path(NamedTuple, Generic[_Found]):
 
 
 class Search(Generic[Op, Result]):
-    """One pass over a history. Feed it with `call` and `answer`, in the order of time."""
+    """A single pass over a history, driven by calls to `on_invoke` and `on_response` in time order."""
 
     def __init__(
         self, model: Model[Op, Result], tasks: Sequence[Task[Op, Result]], budget: Budget, level: Level
@@ -196,10 +196,13 @@ class Search(Generic[Op, Result]):
         self._placed: list[int] = []
 
     def run(self, events: Sequence[int]) -> Dead[Op, Result] | None:
-        """Take all events (i: call of task i, ~i: its answer). Returns None when there is a linearization.
+        """Process all events, and return None if a linearization exists.
+
+        Args:
+            events: The events in time order, as i for the invocation of task i and ~i for its response.
 
         Raises:
-            BudgetExhausted: the answer was not found in the steps allowed.
+            BudgetExhaustedError: The budget ran out before the search finished.
         """
         for event in events:
             if event >= 0:
@@ -209,7 +212,7 @@ class Search(Generic[Op, Result]):
         return None
 
     def call(self, number: int) -> None:
-        """Task `number` may take effect from now on."""
+        """Mark a task as pending, so that it can be linearized from now on."""
         task = self._tasks[number]
         unseen = task.result is None
         is_read = self._model.is_read(task.op, task.result)
@@ -231,7 +234,7 @@ class Search(Generic[Op, Result]):
             self._open_at.setdefault(key, []).append(opened)
 
     def answer(self, number: int) -> Dead[Op, Result] | None:
-        """Task `number` has taken effect. Returns why it cannot have, or None."""
+        """Linearize a task that has returned. Return a `DeadEnd` if that is impossible, otherwise None."""
         target = self._open.pop(number)
         if target.closed:
             return None
@@ -240,7 +243,11 @@ class Search(Generic[Op, Result]):
         return self._answer_among(target)
 
     def _answer_alone(self, target: Open[Op, Result]) -> bool:
-        """The usual case: nothing else is open on these keys and each has one value. True: done."""
+        """Linearize `target` if its keys have unambiguous values and no other pending operations.
+
+        Returns:
+            True on success, or False if the full search is required.
+        """
         factors = []
         state = []
         for key in target.keys:
@@ -288,11 +295,11 @@ class Search(Generic[Op, Result]):
     def _relevant(
         self, target: Open[Op, Result], unseen: int
     ) -> tuple[list[Open[Op, Result]], dict[Hashable, None], bool]:
-        """The open operations that share keys with `target`, directly or through others.
+        """Find the pending operations that share keys with `target`, directly or transitively.
 
         Returns:
-            The operations by age; all their keys (a dict is a set in a known order); whether some were left out because
-            more than `unseen` unseen operations would be needed to get to them.
+            The operations in task order, their keys (a dict used as an ordered set), and whether any operation was
+            skipped because reaching it takes more than `unknown_max` unknown operations.
         """
         keys = dict.fromkeys(target.keys)
         found = {target.number: target}
@@ -330,7 +337,11 @@ class Search(Generic[Op, Result]):
         target: Open[Op, Result],
         unseen_max: int,
     ) -> tuple[list[Config], bool]:
-        """Place open operations up to and with `target`. Returns the configurations, and whether any were left out."""
+        """Extend `configs` by sequences of pending operations that end in `target`.
+
+        Returns:
+            The resulting configurations, and whether the search was pruned.
+        """
         step, budget, nodes_max = self._model.step, self._budget, self._level.nodes_max
         index = {key: at for at, key in enumerate(factor.keys)}
         earlier = _earlier(relevant)
@@ -395,7 +406,7 @@ class Search(Generic[Op, Result]):
         return list(found), cut
 
     def _shown(self, configs: list[Config]) -> list[tuple[State, tuple[int, ...]]]:
-        """The simplest configurations, for people."""
+        """Select the configurations with the fewest linearized operations, for use in an explanation."""
         simplest = sorted(configs, key=_placed_count)[:CONFIGS_SHOWN]
         return [(values, tuple(self._by_bit[bit].number for bit in _bits(placed))) for values, placed in simplest]
 
@@ -409,7 +420,7 @@ class Search(Generic[Op, Result]):
         return tuple(reversed([*islice(touching, PLACED_SHOWN)]))
 
     def _fewest_unseen(self, configs: list[Config]) -> list[Config]:
-        """Drop configurations that another one dominates: same state, same answered ones, fewer unseen ones placed."""
+        """Drop configurations that differ from another only by having linearized more unknown operations."""
         if len(configs) < 2:
             return configs
         used = 0
@@ -425,7 +436,7 @@ class Search(Generic[Op, Result]):
         return factor
 
     def _join(self, keys: Iterable[Hashable]) -> _Factor:
-        """The one factor that holds all these keys: the product of theirs."""
+        """Replace the factors that contain `keys` with their product, and return it."""
         factors = list({id(factor): factor for factor in map(self._factor, keys)}.values())
         if len(factors) == 1:
             return factors[0]
@@ -445,7 +456,7 @@ class Search(Generic[Op, Result]):
         return whole
 
     def _settle(self, factor: _Factor, target: Open[Op, Result]) -> None:
-        """Forget operations that are placed in every configuration, and let go of keys that are certain."""
+        """Retire operations that are linearized in every configuration, and split off keys with a known value."""
         always = -1
         ever = 0
         for _, placed in factor.configs:
@@ -453,7 +464,7 @@ class Search(Generic[Op, Result]):
             ever |= placed
         for bit in _bits(always & ~target.bit):
             self._close(self._by_bit[bit])
-        self._close(target)  # every configuration has it, and it is the last that they have in common
+        self._close(target)  # The target is the last operation that all configurations have in common.
         factor.configs = [(values, placed & ~always) for values, placed in factor.configs]
         if len(factor.keys) == 1:
             return
@@ -478,7 +489,7 @@ class Search(Generic[Op, Result]):
 
 
 def _earlier(opened: Iterable[Open[Op, Result]]) -> dict[int, int]:
-    """By number of the operation, the bit of the one that has the next lower rank on the same key."""
+    """Map each ranked task to the bit of its predecessor on the same key, or to 0 if it has none."""
     earlier: dict[int, int] = {}
     last: dict[Hashable, int] = {}
     for _, number, each in sorted((each.rank, each.number, each) for each in opened if each.rank is not None):
@@ -488,7 +499,7 @@ def _earlier(opened: Iterable[Open[Op, Result]]) -> dict[int, int]:
 
 
 def _leads_to(path: "_Path[Open[Op, Result]] | None", target: Open[Op, Result]) -> bool:
-    """Whether every change on the way shares keys, through those behind it, with `target`: none could come later."""
+    """Return whether every write on `path` is linked to `target` by shared keys, so that none can be postponed."""
     keys = set(target.keys)
     while path is not None:
         opened = path.placed
@@ -511,7 +522,7 @@ def _changed(values: State, places: tuple[int, ...], after: State) -> State:
 
 
 def _bits(mask: int) -> list[int]:
-    """The bits of a mask of 0 or more, lowest first."""
+    """Return the set bits of a non-negative mask, lowest first."""
     bits = []
     while mask:
         low = mask & -mask

@@ -1,4 +1,4 @@
-"""paxosctl archive: every command of a running cluster, in a folder. See `paxos_twisted.storage.archive`."""
+"""`paxosctl archive`: continuous log archiving. See `paxos_twisted.storage.archive` for the format."""
 
 import calendar
 import gzip
@@ -36,14 +36,15 @@ from paxos_twisted.storage.directory import Lock
 from paxos_twisted.storage.errors import StoreLocked
 
 POLL_S: Final = 0.5
-"""Nodes are asked so often for what is new."""
 
 PATIENCE_S: Final = 5.0
-"""If only some nodes say that commands are gone, the others may still have them: they may be on their way into the next
-epoch."""
+"""Time to keep retrying when only some nodes report that the requested commands were compacted.
+
+The other nodes may still have them but be unavailable during an epoch transition.
+"""
 
 BACKUP_S: Final = 86_400
-"""A new backup is made each day, so that a restore has the commands of a day to repeat at most."""
+"""Interval between base backups, which limits a restore to replaying one day of commands."""
 
 
 @click.command()
@@ -52,20 +53,20 @@ BACKUP_S: Final = 86_400
 @click.option("--verify", is_flag=True, help="Only check what is in FOLDER: apply all of it again.")
 @with_settings
 def archive(settings: Settings, folder: Path, keep: int | None, verify: bool) -> None:
-    """Write every command of a cluster to FOLDER, until ctrl-C.
+    """Continuously archive the log to DIRECTORY.
 
-    It begins with a backup, and makes a new one each day. `paxosctl restore` makes a new cluster of it, as it was at
-    any moment. Clients notice nothing.
+    Takes a base backup initially and once a day, and runs until interrupted. Use `paxosctl restore` for point-in-time
+    recovery. The cluster stays available.
 
-    When it is started again it goes on where it was. If a node does not have the commands in between any more, it says
-    what is missing, and makes a new backup.
+    After a restart, archiving resumes from the last archived slot. If the nodes have already compacted those commands,
+    the gap is reported and a new base backup is taken.
     """
     if verify:
         for stretch in check_archive(folder):
             _show(settings, stretch)
         return
     config = settings.config()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # in order, as by ctrl-C
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # Shut down cleanly, as on Ctrl-C.
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         lock = Lock(folder)
@@ -80,25 +81,25 @@ def archive(settings: Settings, folder: Path, keep: int | None, verify: bool) ->
 
 
 class Archive:
-    """Follows a cluster."""
+    """Poller that copies a cluster's log and periodic base backups to a directory."""
 
     def __init__(self, settings: Settings, config: Config, folder: Path, keep: int | None) -> None:
         self._settings = settings
         self._config = config
-        self._apis = settings.apis(config)  # of the members, once one has said who they are
+        self._apis = settings.apis(config)  # Replaced once a node reports the current membership.
         self._folder = folder
         self._keep = keep
         self._log = newest_log(folder)
-        self._node = NO_NODE  # that is asked first
+        self._node = NO_NODE  # Polled first.
         self._trouble = ""
         self._polled = self._followed = time.monotonic()
         age_ms = 0 if self._log is None else max(_now_ms() - self._log.begun_ms, 0)
         self._backed_up = time.monotonic() - age_ms / 1000
 
     def run(self) -> None:
-        """Until ctrl-C."""
+        """Archive until interrupted."""
         for name in names_in(self._folder):
-            if (self._folder / f"{name}{BACKUP}{UNFINISHED}").exists():  # a backup was broken off
+            if (self._folder / f"{name}{BACKUP}{UNFINISHED}").exists():  # Left by an interrupted backup.
                 self._drop_log(self._folder / f"{name}{BACKUP}")
                 (self._folder / f"{name}{BACKUP}{UNFINISHED}").unlink()
         if self._log is None and (logs := logs_in(self._folder)):
@@ -108,7 +109,8 @@ class Archive:
                 log = self._log
                 if log is None or not self._follow(log):
                     self._begin(least_busy(self._look()))
-                elif time.monotonic() - self._backed_up >= BACKUP_S:  # others may have another log
+                # Prefer the current source, because other nodes may have a different log.
+                elif time.monotonic() - self._backed_up >= BACKUP_S:
                     self._begin(self._apis.get(self._node) or least_busy(self._apis))
                 time.sleep(POLL_S)
         finally:
@@ -116,7 +118,7 @@ class Archive:
                 self._log.close()
 
     def _follow(self, log: LogFile) -> bool:
-        """Write down what is new. False: the nodes do not have it any more."""
+        """Append new commands to `log`. Return False if the nodes have already compacted them."""
         self._polled = time.monotonic()
         name, gone, trouble = log.log, 0, ""
         for api in self._choice():
@@ -140,22 +142,21 @@ class Archive:
         return True
 
     def _take(self, log: LogFile, api: NodeApi) -> bool:
-        """Write down the next passage, and say whether there is nothing more."""
+        """Fetch and append the next log segment, and return whether the archive has caught up."""
         with api.long_order("archive", {"log": log.log, "slot": log.slot}) as answer:
             sealed = answer.read()
         return log.add(_now_ms(), sealed)
 
     def _look(self) -> dict[NodeId, NodeApi]:
-        """See who the members are now."""
         self._apis = present_members(self._settings, self._config, self._apis)
         return self._apis
 
     def _choice(self) -> Iterator[NodeApi]:
-        """All nodes, first the one that was asked last."""
+        """Yield all nodes, starting with the most recent source."""
         yield from sorted(self._apis.values(), key=lambda api: api.node != self._node)
 
     def _begin(self, api: NodeApi | None) -> None:
-        """Make a backup, and meanwhile follow what comes behind it: nodes keep that for some seconds only."""
+        """Take a base backup while polling for later commands, which nodes retain for only a few seconds."""
         old = self._log
         if api is None:
             self._complain("no node answers")
@@ -195,13 +196,18 @@ class Archive:
                 missing=[old.seen_ms, self._log.begun_ms],
             )
         self._say(f"{file.name}: the state after slot {head.slot}; commands follow", backup=str(file), slot=head.slot)
-        self._forget(min(_now_ms(), head.date_ms))  # one wrong clock deletes nothing
+        # Use the earlier of two clocks, so that one wrong clock cannot cause deletions.
+        self._forget(min(_now_ms(), head.date_ms))
 
     def _refuse_another_cluster(self, head: Head) -> None:
-        """Its backups would hide the older ones, and let them be deleted. Not every other cluster can be told: after a
-        gap, a later epoch or another process of EPaxos looks the same."""
+        """Exit if the archive belongs to another cluster, whose backups would be shadowed and pruned.
+
+        Detection is best effort: after a gap, another cluster is indistinguishable from a later epoch or from another
+        EPaxos process.
+        """
         for path in logs_in(self._folder)[-1:]:
-            with suppress(BackupError), gzip.open(path.with_suffix(BACKUP)) as source:  # a damaged one says nothing
+            # Skip the check if the backup is corrupt.
+            with suppress(BackupError), gzip.open(path.with_suffix(BACKUP)) as source:
                 old = Backup(source).head
                 if (
                     (head.cluster, head.engine, head.application) != (old.cluster, old.engine, old.application)
@@ -212,31 +218,31 @@ class Archive:
 
     @staticmethod
     def _drop_log(backup: Path) -> None:
-        """Delete the log of a backup that was begun, unless the backup has become whole."""
+        """Delete the log file that belongs to `backup` unless the backup completed."""
         if not backup.exists():
             backup.with_suffix(LOG).unlink(missing_ok=True)
 
     def _next_name(self) -> str:
-        """The date; but behind all names that are there, whatever the clock says: the last one is restored."""
+        """Return a timestamp name that sorts after all existing names, even if the clock moved backward."""
         date_s = _now_ms() // 1000
         for name in names_in(self._folder)[-1:]:
             date_s = max(date_s, calendar.timegm(time.strptime(name, NAME)) + 1)
         return time.strftime(NAME, time.gmtime(date_s))
 
     def _forget(self, now_ms: int) -> None:
-        """Delete what is too old, but never the newest backup before that time."""
+        """Delete expired files, keeping the latest backup before the cutoff."""
         if self._keep is None:
             return
         oldest = time.strftime(NAME, time.gmtime(now_ms / 1000 - self._keep * 86_400))
         kept = max((path.stem for path in logs_in(self._folder) if path.stem <= oldest), default="")
         for name in names_in(self._folder):
             log = self._folder / f"{name}{LOG}"
-            if name < kept and log.exists():  # a backup without a log may be somebody else's
+            if name < kept and log.exists():  # A backup without a log may not be part of the archive.
                 log.with_suffix(BACKUP).unlink(missing_ok=True)
                 log.unlink()
 
     def _complain(self, trouble: str) -> None:
-        """Say what is wrong, once."""
+        """Report a change of error state. An empty message means that archiving has resumed."""
         if trouble != self._trouble:
             self._trouble = trouble
             if trouble:

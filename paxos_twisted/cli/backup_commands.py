@@ -1,4 +1,4 @@
-"""paxosctl backup and restore: the state of a cluster in one file, and a new cluster that begins with it."""
+"""`paxosctl backup` and `paxosctl restore`."""
 
 import contextlib
 import fcntl
@@ -46,11 +46,11 @@ from paxos_twisted.storage.directory import FirstState, begin, contents, create,
 from paxos_twisted.storage.errors import StoreError
 
 PATIENCE_S = 30.0
-"""A node that sends nothing for so long has gone."""
+"""Minimum idle timeout while downloading a backup."""
 
 TRIES = 3
 AGAIN_S = 0.5
-"""A node may die while it gives its state, or be asked just when the leader or the members change."""
+"""Delay before retrying a download, which can fail on a crash, leader change or reconfiguration."""
 
 
 @click.command()
@@ -60,10 +60,10 @@ AGAIN_S = 0.5
 @click.option("--verify", is_flag=True, help="Only check FILE.")
 @with_settings
 def backup(settings: Settings, file: Path, node: int | None, stale: bool, verify: bool) -> None:
-    """Write the state of a running cluster to FILE.
+    """Back up a running cluster to FILE.
 
-    It contains everything that was answered before (with EPaxos: a second before). Clients notice nothing.
-    `paxosctl restore` makes a new cluster from it.
+    The backup includes every write acknowledged before it started (with EPaxos, at least one second before). The
+    cluster stays available. Use `paxosctl restore` to create a new cluster from the backup.
     """
     if verify:
         with opened(file) as found:
@@ -79,7 +79,7 @@ def backup(settings: Settings, file: Path, node: int | None, stale: bool, verify
         fail(f"{file} exists; it is left as it is")
     config = settings.config()
     apis = settings.apis(config)
-    if node is not None:  # it may have moved, or have come after the file was written
+    if node is not None:  # The node may have moved or joined since the configuration was written.
         apis |= present_members(settings, config, apis)
         if node not in apis:
             raise click.UsageError(f"There is no node {node}; there are {', '.join(map(str, sorted(apis)))}.")
@@ -94,7 +94,7 @@ def backup(settings: Settings, file: Path, node: int | None, stale: bool, verify
             if not tries_left:
                 fail(f"node {asked.node}: {error}")
             time.sleep(AGAIN_S)
-            if node is None:  # the file may name only nodes that have left
+            if node is None:  # All configured nodes may have been removed.
                 apis = present_members(settings, config, apis)
         else:
             _say(settings, file, found, f"was written in {time.monotonic() - started:.1f} s, from node {asked.node}")
@@ -102,7 +102,7 @@ def backup(settings: Settings, file: Path, node: int | None, stale: bool, verify
 
 
 def present_members(settings: Settings, config: Config, apis: dict[NodeId, NodeApi]) -> dict[NodeId, NodeApi]:
-    """The pages of the newest members of which these nodes know; their own, if none of them answers."""
+    """Return clients for the latest membership known to `apis`, or `apis` if none reports one."""
     seen = [one for one in all_statuses(apis).values() if isinstance(one, NodeStatus) and one.members]
     if not seen:
         return apis
@@ -111,7 +111,7 @@ def present_members(settings: Settings, config: Config, apis: dict[NodeId, NodeA
 
 
 def least_busy(apis: dict[NodeId, NodeApi]) -> NodeApi | None:
-    """A node that serves and does not lead; or else the one that knows most."""
+    """Prefer a ready follower, then a ready leader, then the most up-to-date reachable node."""
     seen = {node: status for node, status in all_statuses(apis).items() if isinstance(status, NodeStatus)}
     if not seen:
         return None
@@ -123,11 +123,13 @@ def least_busy(apis: dict[NodeId, NodeApi]) -> NodeApi | None:
 def fetch(
     api: NodeApi, file: Path, *, is_stale: bool = False, meanwhile: Callable[[Head], None] = lambda head: None
 ) -> Backup:
-    """Ask a node for its state, check it, and write it down. All or nothing. `meanwhile` is called again and again.
+    """Download and verify a backup, and write it to `file` atomically.
+
+    `on_progress` is called after the header and after each chunk.
 
     Raises:
-        NodeError: the node does not give it.
-        BackupError: it was damaged on the way.
+        NodeError: The node is unreachable or rejected the request.
+        BackupError: The received data is corrupt or truncated.
     """
     patient = api.with_timeout(max(api.timeout_s, PATIENCE_S))
     try:
@@ -143,10 +145,10 @@ def fetch(
 
 @contextlib.contextmanager
 def _written(path: Path) -> Iterator[gzip.GzipFile]:
-    """A new file, compressed. It gets its name when it is whole and durable. Only its owner may read it.
+    """Yield a gzip stream to an owner-only temporary file, then fsync the file and rename it to `path`.
 
-    Until then its name is always the same, so what a killed program has left is used again. Only who has the lock of
-    the file with that name may change, rename or delete it.
+    The temporary name is fixed, so a file left by a killed process is reused. Only the process that holds the lock on
+    that file may modify, rename or delete it.
     """
     unfinished = path.with_name(path.name + UNFINISHED)
     with open(unfinished, "ab", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
@@ -173,7 +175,7 @@ def _written(path: Path) -> Iterator[gzip.GzipFile]:
 
 
 class _Copied:
-    """What is read is also written down."""
+    """A reader that copies everything it reads to an output file."""
 
     def __init__(self, source: Source, out: gzip.GzipFile) -> None:
         self._source = source
@@ -194,13 +196,13 @@ class _Copied:
 @click.option("--until", type=PointType(), help='A slot, or a moment such as "2026-12-22 14:03:05".')
 @with_settings
 def restore(settings: Settings, file: Path, node: str, until: Point | None) -> None:
-    """Make the data directories of a new cluster from a backup.
+    """Create a new cluster's data directories from a backup.
 
-    NODE is an id, or all if all nodes run on this machine. Use the same FILE for all nodes, and then start them.
-    The new cluster may have another size and another engine.
+    NODE is a node ID, or "all" if all nodes run on this host. Restore the same FILE on every node, then start the
+    nodes. The new cluster may have a different size and engine.
 
-    FILE may also be the folder of `paxosctl archive`. Then you get the newest state in it, or the one at an earlier
-    point: --until. Name the same point for all nodes. Or a file of lines, such as shop.jsonl, from `paxosctl export`.
+    FILE may also be a .jsonl file from `paxosctl export`, or a directory from `paxosctl archive`. An archive is
+    restored to its latest state unless --until is given. Use the same recovery target on every node.
     """
     config = settings.config()
     nodes = chosen(config, node)
@@ -235,7 +237,7 @@ def restore(settings: Settings, file: Path, node: str, until: Point | None) -> N
 
 
 def _check_directory(config: Config, node: NodeId) -> None:
-    """End the program, unless the data directory of this node can be made."""
+    """Exit unless the node's data directory is empty or can be created."""
     try:
         config.check_node(node)
     except ConfigError as error:
@@ -250,7 +252,7 @@ def _check_directory(config: Config, node: NodeId) -> None:
 
 
 def _first_state(config: Config, found: Found, file: Path) -> FirstState:
-    """A state that was found in `file`, as a new cluster begins with it."""
+    """Verify the state restored from `file` and convert it to the new cluster's initial snapshot."""
     shared, head = config.shared, found.head
     is_ordered = ENGINES[shared.engine].is_ordered
     if head.application != shared.application:
@@ -266,7 +268,7 @@ def _first_state(config: Config, found: Found, file: Path) -> FirstState:
     except SnapshotError as error:
         fail(f"{file}: {error}")
     if head.engine not in ENGINES or ENGINES[head.engine].is_ordered != is_ordered:
-        # Sessions are counted differently there: their clients are told that they have expired.
+        # Ordered and unordered engines track sessions differently, so expire all sessions.
         state.take_over(assembly)
         state.sessions.end_all(found.slot)
         pieces = list(pieces_of(state))

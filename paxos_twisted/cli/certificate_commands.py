@@ -1,4 +1,4 @@
-"""paxosctl certs: the certificates with which nodes and users prove who they are."""
+"""`paxosctl cert`: list, issue and renew TLS certificates."""
 
 import datetime as dt
 

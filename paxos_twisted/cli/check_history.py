@@ -1,4 +1,4 @@
-"""`paxosctl check-history`: read history files, judge them, say so."""
+"""`paxosctl check-history`: check recorded client histories for linearizability."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -22,25 +22,25 @@ USED_BEFORE = "nothing is wrong if the cluster was in use before the history beg
 
 
 class CheckedHistory(NamedTuple):
-    """A verdict and what it is about."""
+    """A verdict with the history and model that produced it."""
 
     verdict: Verdict[Any, Any]
     history: History[Any, Any]
     model: Rules[Any, Any]
 
     def lines(self) -> list[str]:
-        """The explanation in words; empty when there is nothing to explain."""
+        """Return lines of text that explain the verdict, if it needs explaining."""
         return explain(self.verdict, self.history, self.model)
 
 
 def check_history(
     paths: Sequence[Path | str], model_name: str = "bank", budget: int = BUDGET_STEPS, *, fresh: bool = True
 ) -> Verdict[Any, Any]:
-    """Judge the history that these files hold together.
+    """Check the combined history in `paths`.
 
     Raises:
-        HistoryError: a file is malformed, or there is no such model.
-        OSError: a file cannot be read.
+        HistoryError: A file is malformed or the model is unknown.
+        OSError: A file cannot be read.
     """
     return check_files(paths, model_name, budget, fresh=fresh).verdict
 
@@ -48,7 +48,7 @@ def check_history(
 def check_files(
     paths: Sequence[Path | str], model_name: str = "bank", budget: int = BUDGET_STEPS, *, fresh: bool = True
 ) -> CheckedHistory:
-    """Like `check_history`, with what is needed to explain the verdict."""
+    """Check the combined history in `paths`, keeping the context needed to explain the verdict."""
     if model_name not in APPLICATIONS:
         raise HistoryError(f"there is no model {model_name!r}; there are {', '.join(sorted(APPLICATIONS))}")
     model = APPLICATIONS[model_name].rules(fresh=fresh)
@@ -57,12 +57,13 @@ def check_files(
 
 
 def model_of(paths: Sequence[Path | str]) -> str:
-    """The application whose clients wrote these files, by the first operation. A file without a readable one is the
-    bank's: whoever reads it will say what is wrong.
+    """Detect the application from the first operation in the history files.
+
+    Falls back to "bank" if no file starts with a valid line, leaving the history reader to report the error.
 
     Raises:
-        HistoryError: no model knows that operation.
-        OSError: a file cannot be read.
+        HistoryError: No model recognizes the operation.
+        OSError: A file cannot be read.
     """
     for path in paths:
         with Path(path).open("rb") as file:
@@ -76,7 +77,7 @@ def model_of(paths: Sequence[Path | str]) -> str:
             try:
                 app.rules().read_op(op)
             except msgspec.DecodeError as error:
-                if str(error).startswith("Expected"):  # it has such an operation, with values of other types
+                if str(error).startswith("Expected"):  # The operation exists, but a field has the wrong type.
                     nearly = f" ({name}: {error})"
                 continue
             return name
@@ -97,7 +98,7 @@ _read_first = msgspec.json.Decoder(_FirstLine).decode
 def check_recorded(
     model: Rules[Op, Result], history: History[Op, Result], budget: int = BUDGET_STEPS
 ) -> Verdict[Op, Result]:
-    """Judge a history in memory: linearizability, and whether each answer fits its request."""
+    """Check that an in-memory history is linearizable and that each reply is valid for its request."""
     findings = tuple(check_answers(history.operations, model))
     verdict = check_linearizable(model, history, budget)
     if findings:
@@ -137,10 +138,10 @@ def check_history_command(
 ) -> None:
     """Check that a history is linearizable.
 
-    FILES are histories of clients (--history), all recorded on one host. See docs/linearizability.md.
+    FILES are client histories recorded with --history, all on the same host. See docs/linearizability.md.
 
     \b
-    Exit codes: 0 ok, 3 violation, 4 unknown, 2 wrong arguments or file.
+    Exit codes: 0 ok, 2 invalid arguments or file, 3 violation, 4 unknown.
     """
     try:
         model_name = model_name or model_of(files)

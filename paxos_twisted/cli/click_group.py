@@ -1,4 +1,4 @@
-"""What paxosctl, paxoscluster and paxossim have in common: any terminal will do, and ctrl-C is no failure."""
+"""The Click group shared by `paxosctl`, `paxoscluster` and `paxossim`."""
 
 import codecs
 import gc
@@ -15,17 +15,16 @@ from paxos_twisted.common.process import GC_THRESHOLD
 from paxos_twisted.common.stdio import EXIT_INTERRUPTED
 
 ERRORS: Final = "plain"
-"""The name under which encoders know `_plain`."""
+"""The name under which `_replace_with_ascii` is registered with `codecs`."""
 
 PLAIN: Final = dict(zip("✓✗★●◌❄▲→─━▁▂▃▄▅▆▇█", "+x**o#^>-=########", strict=True)) | {"…": "..."}
-"""What is written instead on a terminal that lacks a sign. Everything else becomes a question mark."""
+"""Replacements for symbols that the terminal cannot encode. Other characters become "?"."""
 
 
 class Program(click.Group):
-    """The commands of one program.
+    """A top-level command group with lazy loading, ASCII fallback and Ctrl-C handling.
 
-    Those that stand `elsewhere` (name -> "module:command") are loaded when they are asked for: a program need not know
-    the part of the project that they belong to.
+    `lazy_commands` maps names to "module:command" paths, which are imported on first use.
     """
 
     def __init__(self, *args: Any, elsewhere: Mapping[str, str] = MappingProxyType({}), **more: Any) -> None:
@@ -33,11 +32,11 @@ class Program(click.Group):
         self.elsewhere = elsewhere
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """All names, in the order of the help."""
+        """Return the sorted names of all commands, including lazy ones."""
         return sorted([*super().list_commands(ctx), *self.elsewhere])
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """The command of that name, if there is one."""
+        """Return the named command, importing it if necessary, or None if it is unknown."""
         if cmd_name not in self.elsewhere:
             return super().get_command(ctx, cmd_name)
         module, _, command = self.elsewhere[cmd_name].partition(":")
@@ -46,7 +45,7 @@ class Program(click.Group):
         return found
 
     def main(self, *args: Any, **more: Any) -> Any:
-        """Run it, as click does, on a terminal of whatever encoding."""
+        """Configure the output streams and the garbage collector, then run the program."""
         for stream in (sys.stdout, sys.stderr):
             if isinstance(stream, io.TextIOWrapper):
                 stream.reconfigure(errors=ERRORS)
@@ -54,7 +53,7 @@ class Program(click.Group):
         return super().main(*args, **more)
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Run a command; click alone would call ctrl-C a failure."""
+        """Run the command, exiting with status 130 on Ctrl-C instead of Click's status 1."""
         try:
             return super().invoke(ctx)
         except KeyboardInterrupt:
@@ -63,7 +62,7 @@ class Program(click.Group):
 
 
 def _plain(error: UnicodeError) -> tuple[str, int]:
-    """An error handler for encoders."""
+    """Handle an encoding error by substituting ASCII characters."""
     if not isinstance(error, UnicodeEncodeError):
         raise error
     return "".join(PLAIN.get(letter, "?") for letter in error.object[error.start : error.end]), error.end

@@ -1,4 +1,4 @@
-"""What the commands of paxosctl share: which cluster, how to print, how long to wait, how to end."""
+"""Options, exit codes and output helpers shared by the `paxosctl` commands."""
 
 import json
 import os
@@ -41,12 +41,12 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 class DurationType(click.ParamType[float]):
-    """A time with its unit, e.g. 250ms; seconds for the program."""
+    """A Click parameter type for durations such as 250ms."""
 
     name = "duration"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        """Seconds."""
+        """Convert a duration to seconds."""
         if isinstance(value, float):
             return value
         try:
@@ -56,7 +56,7 @@ class DurationType(click.ParamType[float]):
 
 
 def options(function: Function) -> Function:
-    """Add --config, --output and --timeout. They may stand before or behind the command's name."""
+    """Add --config, --output and --timeout, which are accepted before or after the command name."""
     for option in (
         click.option("--timeout", type=DurationType(), help=f"Time limit for each node. Default: {TIMEOUT_S:g}s."),
         click.option("--output", type=click.Choice(["table", "json"]), help="Format of the results. Default: table."),
@@ -72,7 +72,7 @@ def options(function: Function) -> Function:
 
 
 def with_settings(command: Callable[..., None]) -> Callable[..., None]:
-    """Give a command these options. It gets them as `Settings`, with those that stood before its name."""
+    """Add the global options to a command and pass them as its first argument."""
 
     @wraps(command)
     def run(settings: Settings, /, config: Path | None, output: str | None, timeout: float | None, **own: Any) -> None:
@@ -82,13 +82,13 @@ def with_settings(command: Callable[..., None]) -> Callable[..., None]:
 
 
 class Settings:
-    """The shared options, gathered from both places; the last one wins."""
+    """Options common to all commands. Values after the command name override those before it."""
 
     def __init__(self) -> None:
         self._given: dict[str, Any] = {}
 
     def take(self, config: Path | None, output: str | None, timeout: float | None) -> "Settings":
-        """Remember the options of one place."""
+        """Merge in the options that are not None, and return self."""
         given = {"config": config, "output": output, "timeout": timeout}
         self._given |= {name: value for name, value in given.items() if value is not None}
         return self
@@ -100,7 +100,7 @@ class Settings:
 
     @property
     def timeout_s(self) -> float:
-        """For one answer of one node."""
+        """The request timeout per node."""
         return float(self._given.get("timeout", TIMEOUT_S))
 
     def config_path(self) -> Path:
@@ -116,21 +116,21 @@ class Settings:
         )
 
     def config(self) -> Config:
-        """The configuration; the program ends when it cannot be used."""
+        """Load the cluster configuration, or exit if it is invalid."""
         return load_or_exit(self.config_path())
 
     def apis(self, config: Config) -> dict[NodeId, NodeApi]:
-        """The pages of all nodes."""
+        """Return an admin client for each configured node."""
         return apis_of(config, self.timeout_s)
 
     def api(self, config: Config, member: MemberStatus) -> NodeApi:
-        """The pages of a member, which the configuration may not name."""
+        """Return an admin client for a member, which need not be in the configuration."""
         http = parse_address(member.http) if member.http else None
         return NodeApi(NodeId(member.node), http, self.timeout_s, identity=who_asks(config))
 
 
 def load_or_exit(path: Path) -> Config:
-    """Read a configuration; when it cannot be used, print every problem on stderr and end the program."""
+    """Load a configuration, or print its errors and exit."""
     try:
         return load(path)
     except ConfigError as error:
@@ -138,17 +138,17 @@ def load_or_exit(path: Path) -> Config:
 
 
 def exit_with_problems(error: ConfigError) -> NoReturn:
-    """Print what is wrong, one problem a line, and end the program."""
+    """Print each configuration error to stderr and exit with `EXIT_USAGE`."""
     for problem in error.problems:
         click.echo(problem, err=True)
     raise SystemExit(EXIT_USAGE)
 
 
 def chosen(config: Config, word: str) -> list[NodeId]:
-    """The nodes that an argument means: an id, or "all".
+    """Resolve a NODE argument, which is a node ID or "all".
 
     Raises:
-        click.UsageError: there is no such node.
+        click.UsageError: The node is not in the configuration.
     """
     if word == "all":
         return list(config.members)
@@ -159,14 +159,14 @@ def chosen(config: Config, word: str) -> list[NodeId]:
 
 
 def fail(text: str, code: int = EXIT_FAILED) -> NoReturn:
-    """Say why on stderr, in red on a terminal, and end the program."""
+    """Print an error to stderr, in red on a terminal, and exit with `code`."""
     color = sys.stderr.isatty() and not os.environ.get("NO_COLOR")
     click.echo(click.style(text, fg="red") if color else text, err=True)
     raise SystemExit(code)
 
 
 def print_json(value: Any) -> None:
-    """Print a value as JSON; errors of nodes as their sentences."""
+    """Print a value as JSON, encoding each `NodeError` as `{"error": message}`."""
 
     def plain(other: Any) -> Any:
         return {"error": str(other)} if isinstance(other, NodeError) else str(other)
@@ -176,7 +176,7 @@ def print_json(value: Any) -> None:
 
 
 def per_node(results: Mapping[NodeId, Any | NodeError], said: Callable[[Any], str], *, is_json: bool) -> NoReturn:
-    """Print what came of an order for each node, and end the program: with success if all obeyed."""
+    """Print each node's result and exit, with status 0 only if all nodes succeeded."""
     if is_json:
         print_json({str(node): result for node, result in results.items()})
     else:

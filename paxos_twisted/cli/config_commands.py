@@ -1,4 +1,4 @@
-"""paxosctl config: what is done before a cluster runs."""
+"""`paxosctl config`: generate and validate cluster configurations."""
 
 from pathlib import Path
 
@@ -21,7 +21,7 @@ from paxos_twisted.security.identity import FOLDER, IdentityError
 
 @click.group("config")
 def config_group() -> None:
-    """Make and check configurations."""
+    """Generate and validate configuration files."""
 
 
 @config_group.command("check")
@@ -30,7 +30,7 @@ def config_group() -> None:
 @click.option("--effective", is_flag=True, help="Print the configuration with all defaults.")
 @with_settings
 def check(settings: Settings, file: Path, place: Path | None, effective: bool) -> None:
-    """Check a configuration, and name all mistakes."""
+    """Validate a configuration file and report all errors."""
     try:
         config = load(file) if place is None else parse(file.read_text(encoding="utf-8"), str(place))
     except (OSError, UnicodeDecodeError) as error:
@@ -79,9 +79,9 @@ def make(
     data: str,
     out: Path | None,
 ) -> None:
-    """Make the configuration of a new cluster.
+    """Generate the configuration for a new cluster.
 
-    Without --out it is printed. With --out it is written to a file, with certificates beside it.
+    With --out, also issues certificates in a directory next to the file.
     """
     machines = [host.strip().removeprefix("[").removesuffix("]") for host in hosts.split(",")]
     count = 2 * f + 1 if f else len(machines) if len(machines) > 1 else 3

@@ -1,4 +1,4 @@
-"""The list of all messages in docs/wire.md. `python -m paxos_twisted.cli.docgen` writes it."""
+"""Generate the message reference in docs/wire.md. Run as `python -m paxos_twisted.cli.docgen`."""
 
 import inspect
 from pathlib import Path
@@ -30,7 +30,7 @@ PLAIN = {
 
 
 def spell(shape: shapes.Type) -> str:
-    """A field's type in words."""
+    """Return a human-readable name for a field type."""
     match shape:
         case shapes.Metadata():
             return spell(shape.type)
@@ -50,13 +50,13 @@ def spell(shape: shapes.Type) -> str:
 
 
 def messages_of(module: Any) -> list[type[msgspec.Struct]]:
-    """The messages that a module defines."""
+    """Return the tagged message types defined in `module`."""
     found = [value for value in vars(module).values() if isinstance(value, type) and issubclass(value, msgspec.Struct)]
     return [one for one in found if one.__module__ == module.__name__ and one.__struct_config__.tag is not None]
 
 
 def groups() -> dict[str, list[type[msgspec.Struct]]]:
-    """Every message that a node sends or takes, by who speaks it."""
+    """Return all wire message types, keyed by section title."""
     return {
         "Handshake": messages_of(handshake),
         "Clients and nodes": [Command, Series, *messages_of(client)],
@@ -69,7 +69,7 @@ def groups() -> dict[str, list[type[msgspec.Struct]]]:
 
 
 def table(messages: list[type[msgspec.Struct]]) -> list[str]:
-    """The lines of one group, by tag."""
+    """Return the lines of a Markdown table of `messages`, sorted by tag."""
     lines = ["| tag | message | fields | meaning |", "| --- | --- | --- | --- |"]
     by_tag = {shapes.type_info(message).tag: message for message in messages}  # type: ignore[attr-defined]
     for tag in sorted(by_tag):
@@ -84,7 +84,7 @@ def table(messages: list[type[msgspec.Struct]]) -> list[str]:
 
 
 def page(text: str) -> str:
-    """docs/wire.md, with its last section made anew."""
+    """Return `text` with its final section, the message reference, regenerated."""
     lines = [text[: text.index(SECTION)] + SECTION, "", INTRODUCTION]
     for name, messages in groups().items():
         lines += ["", f"### {name}", "", *table(messages)]

@@ -1,8 +1,10 @@
-"""The rows of an application as lines of JSON: for other programs, to be changed, or from elsewhere.
+"""Export and import application state as JSON Lines.
+
+Each line is one table row::
 
     {"table": "accounts", "key": 17, "row": 400}
 
-Bytes are in base64. Sessions of clients, and the rights of users, are not in it.
+Bytes are base64-encoded. Client sessions and user permissions are not included.
 """
 
 from collections.abc import Iterator
@@ -24,11 +26,10 @@ from paxos_twisted.statemachine.replicated_state import ReplicatedState, digest_
 from paxos_twisted.storage.backup import Head
 
 LINES: Final = ".jsonl"
-"""How the name of a file with such lines ends."""
 
 
 class Line(msgspec.Struct, forbid_unknown_fields=True):
-    """One row."""
+    """One table row in an export file."""
 
     table: str
     key: Any
@@ -36,7 +37,7 @@ class Line(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class _Read(msgspec.Struct, forbid_unknown_fields=True):
-    """The same, before its table says what the rest must be."""
+    """An imported row whose key and value are decoded once its table's types are known."""
 
     table: str
     key: msgspec.Raw
@@ -48,13 +49,13 @@ class _Read(msgspec.Struct, forbid_unknown_fields=True):
 @click.option("--until", type=PointType(), help="As in `restore`.")
 @with_settings
 def export(settings: Settings, file: Path, until: Point | None) -> None:
-    """Print a backup or an archive as JSON, a line for each row.
+    """Export a backup or archive as JSON Lines.
+
+    Prints one line per table row. `paxosctl restore` accepts the output in place of a backup:
 
     \b
       paxosctl export shop.backup > shop.jsonl
       paxosctl restore shop.jsonl all
-
-    `restore` takes such lines like a backup.
     """
     if until is not None and not file.is_dir():
         raise click.UsageError("A backup has one state only. --until is for the folder of an archive.")
@@ -63,14 +64,14 @@ def export(settings: Settings, file: Path, until: Point | None) -> None:
 
 
 def lines_of(found: Found) -> Iterator[bytes]:
-    """All rows."""
+    """Yield every row of the application's tables as JSON."""
     for table in Replay(found).state.application.tables():
         for key, row in table.items():
             yield msgspec.json.encode(Line(table.name, key, row))
 
 
 def read_lines(file: Path, config: Config) -> Found:
-    """The state that has these rows. If they make no sense, the program ends."""
+    """Build a state from a JSON Lines file, or exit if a row is invalid."""
     shared = config.shared
     application = APPLICATIONS[shared.application].state_machine()
     tables = {table.name: table for table in application.tables()}
@@ -81,7 +82,7 @@ def read_lines(file: Path, config: Config) -> Found:
                     one = msgspec.json.decode(line, type=_Read)
                     table = tables[one.table]
                     key, row = msgspec.json.decode(b"[%b,%b]" % (one.key, one.row), type=table.row_type)
-                    msgspec.msgpack.encode((key, row))  # JSON has larger numbers than a snapshot
+                    msgspec.msgpack.encode((key, row))  # Reject integers that are too large for a snapshot.
                 except KeyError:
                     fail(f"{file}, line {number}: a {shared.application} has no table {one.table!r}")
                 except (msgspec.DecodeError, UnicodeDecodeError, OverflowError, RecursionError) as error:

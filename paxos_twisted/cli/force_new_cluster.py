@@ -1,4 +1,4 @@
-"""paxosctl rescue: a majority is gone for good, and the cluster goes on from what one node has."""
+"""`paxosctl force-new-cluster`: forced recovery from one node's data after permanent quorum loss."""
 
 import contextlib
 import os
@@ -30,14 +30,14 @@ from paxos_twisted.storage.verify import check_terms, examine, open_log
 
 
 class Rest(NamedTuple):
-    """What is left of a cluster: all that one node has stored, decided or not."""
+    """The state recovered from one node's log, including undecided commands."""
 
     state: ReplicatedState
     standing: Standing
     stored_ms: int
-    """When it stored the last command, since 1970, by its own clock; 0: it has only got a whole state."""
+    """The node's Unix time when it last stored a command, or 0 if it has only received a snapshot."""
     unusable: int
-    """Later commands that it has, too, but not all before them."""
+    """The number of stored commands that cannot be applied because earlier ones are missing."""
     findings: list[str]
 
 
@@ -46,10 +46,12 @@ class Rest(NamedTuple):
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @with_settings
 def rescue(settings: Settings, node: str, yes: bool) -> None:
-    """Go on from the data of one node, when most others are lost for good.
+    """Recover from permanent quorum loss.
 
-    Type it on the machine of NODE, which must be stopped. First it says what the node knows and what may be lost. If
-    you agree, NODE becomes a cluster of its own, which others can join. It never listens to the old nodes again.
+    Creates a one-member cluster from NODE's data. Acknowledged writes may be lost.
+
+    Stop NODE and run this command on its host. It summarizes the possible data loss and prompts for confirmation.
+    Afterward, NODE rejects messages from the old cluster, and other nodes can join it.
     """
     config = settings.config()
     if node == "all":
@@ -93,8 +95,11 @@ def rescue(settings: Settings, node: str, yes: bool) -> None:
 
 
 def _check_none_serves(settings: Settings, config: Config, one: NodeId, seats: list[Seat]) -> None:
-    """The cluster may have gone on without this node, so the members that others know of are asked too. One id may
-    stand at several addresses here."""
+    """Exit if any node of the cluster is serving clients.
+
+    The membership may have changed without this node, so members reported by other nodes are queried too. One node ID
+    may therefore have several addresses.
+    """
     known, asked = {(seat.node, seat.http) for seat in seats if seat.node != one}, set[tuple[NodeId, str]]()
     while others := dict(known - asked):
         asked |= others.items()
@@ -109,7 +114,7 @@ def _check_none_serves(settings: Settings, config: Config, one: NodeId, seats: l
 
 
 def _check_others(settings: Settings, config: Config, one: NodeId, identities: dict[NodeId, str]) -> None:
-    """A cluster that could serve is not to be rescued. Nodes that have lost their disks do not count."""
+    """Exit if a quorum could still form. Nodes that lost their data do not count toward it."""
     statuses = all_statuses({node: api for node, api in settings.apis(config).items() if node != one})
     seen = [status for status in statuses.values() if isinstance(status, NodeStatus)]
     up = [status.node for status in seen if status.identity == identities.get(NodeId(status.node))]
@@ -125,19 +130,21 @@ def _check_others(settings: Settings, config: Config, one: NodeId, identities: d
 
 
 def read_rest(config: Config, one: NodeId, path: Path) -> Rest:
-    """The state after all that the node has stored, as far as nothing is missing before it.
+    """Recover the state from a node's snapshot and log, up to the first gap.
 
     Raises:
-        StoreError: the data directory cannot be used, or is in use.
-        OSError, sqlite3.Error: the disk failed.
+        StoreError: The data directory is invalid or locked.
+        OSError: A file operation failed.
+        sqlite3.Error: The database cannot be read.
     """
     if not path.is_dir():
         fail(f"node {one}: the data directory {path} does not exist")
-    if path.stat().st_uid != os.geteuid():  # the node could not read what is written here
+    if path.stat().st_uid != os.geteuid():  # The node could not read files written by another user.
         fail(f"the data directory {path} belongs to {path.owner()}: type this as that user (sudo -u {path.owner()} …)")
     lock = Lock(path)
     try:
-        with contextlib.closing(open_log(path)) as connection:  # closing it copies the write-ahead file into the log
+        # Closing the connection checkpoints the SQLite WAL.
+        with contextlib.closing(open_log(path)) as connection:
             seal, recovered, _ = found = examine(path, connection, config.shared.cluster, one)
         check_terms(path, found, config.shared.terms)
     finally:
@@ -154,7 +161,7 @@ def read_rest(config: Config, one: NodeId, path: Path) -> Rest:
 
 
 def _settled(config: Config, one: NodeId, recovered: Recovered, format_no: int) -> tuple[ReplicatedState, int]:
-    """Let the engine take everything in the log as decided, and apply what it gives out."""
+    """Apply all logged values as if decided. Return the state and the number of unusable commands."""
     shared = config.shared
     kind = ENGINES[shared.engine]
     application = APPLICATIONS[shared.application].state_machine()
@@ -181,7 +188,7 @@ def _settled(config: Config, one: NodeId, recovered: Recovered, format_no: int) 
 
 
 def _facts(config: Config, one: NodeId, rest: Rest) -> list[str]:
-    """What the node knows, and what may be lost."""
+    """Return lines that describe the recovered state and the writes that may be lost."""
     state = rest.state
     members = ", ".join(map(str, sorted(seat.node for seat in rest.standing.seats) or config.members))
     if rest.stored_ms:
@@ -211,10 +218,12 @@ def _date(ms: int) -> str:
 
 
 def _begin(config: Config, one: NodeId, path: Path, rest: Rest) -> Path:
-    """Replace the log by that of a new cluster, which has one node. Returns where the old one is kept.
+    """Replace the log with that of a new one-member cluster, and return the path of the old log.
 
     Raises:
-        StoreError, OSError, sqlite3.Error: as above.
+        StoreError: The data directory is invalid or locked.
+        OSError: A file operation failed.
+        sqlite3.Error: The database cannot be written.
     """
     node, state = config.node(one), rest.state
     now = time.gmtime()

@@ -1,4 +1,4 @@
-"""`paxosctl`: look at a cluster, check it, give it orders, break it on purpose."""
+"""The `paxosctl` entry point, and its inspection and fault injection commands."""
 
 import contextlib
 import time
@@ -63,7 +63,6 @@ from paxos_twisted.common.types import NodeId
 
 POLL_S = 0.05
 MOVE_S = 10.0
-"""A handover takes a fraction of a second."""
 
 EXIT_OF_VERDICT = {Verdict.OK: EXIT_OK, Verdict.VIOLATION: EXIT_VIOLATION, Verdict.UNKNOWN: EXIT_UNKNOWN}
 
@@ -88,7 +87,7 @@ def cli(ctx: click.Context, /, **given: Any) -> None:
 
 @standard_streams()
 def main() -> None:
-    """The console script."""
+    """Run `paxosctl`."""
     cli.main(prog_name="paxosctl")
 
 
@@ -97,7 +96,7 @@ def main() -> None:
 @click.option("--interval", type=DurationType(), default="500ms", show_default=True, help="Time between two refreshes.")
 @with_settings
 def status(settings: Settings, watch: bool, interval: float) -> None:
-    """Show the state of all nodes."""
+    """Show the status of all nodes."""
     config = settings.config()
     apis = settings.apis(config)
     name = config.shared.cluster
@@ -116,7 +115,7 @@ def status(settings: Settings, watch: bool, interval: float) -> None:
 
 
 def _watch(look: Callable[[], RenderableType], interval: float) -> None:
-    """Show what `look` returns until ctrl-C: in its place on a terminal, else one below the other."""
+    """Display `render()` periodically, redrawing in place if the output is a terminal."""
     console = Console(markup=False, highlight=False)
     with contextlib.suppress(KeyboardInterrupt), Live(console=console, auto_refresh=False) as live:
         while True:
@@ -164,7 +163,7 @@ def _until_another_leads(
 ) -> tuple[dict[NodeId, NodeStatus | NodeError], NodeId]:
     deadline = time.monotonic() + MOVE_S
     while time.monotonic() < deadline:
-        time.sleep(POLL_S)  # first: clients wait for the nodes now
+        time.sleep(POLL_S)  # Sleep first, so that polling does not delay the transfer.
         statuses = all_statuses(apis)
         leading = who_leads(statuses.values())
         if leading is not None and leading != before:
@@ -175,9 +174,9 @@ def _until_another_leads(
 @cli.command()
 @with_settings
 def events(settings: Settings) -> None:
-    """Show changes of leader and lost connections.
+    """Show recent leader changes and connection events.
 
-    The times of all machines are converted to one clock.
+    Timestamps from all nodes are converted to this host's clock.
     """
     config = settings.config()
     collected = collect(settings.apis(config))
@@ -194,9 +193,9 @@ def events(settings: Settings) -> None:
 @wanted_options
 @with_settings
 def watch(settings: Settings, only: str, node: str, slot: str, client: str) -> None:
-    """Show the messages and decisions of all nodes, live.
+    """Stream the messages and decisions of all nodes.
 
-    Heartbeats are left out. Kill the leader meanwhile, and see what follows. Ctrl-C ends it.
+    Heartbeats are omitted. Press Ctrl-C to stop.
     """
     config = settings.config()
     apis = settings.apis(config)
@@ -212,10 +211,10 @@ def watch(settings: Settings, only: str, node: str, slot: str, client: str) -> N
 @click.option("--slowest", is_flag=True, help="Of all that the nodes remember, the one that took longest.")
 @with_settings
 def trace(settings: Settings, command: str, slowest: bool) -> None:
-    """Show the way of one command, from its client to the answer.
+    """Trace one client request from arrival to reply.
 
-    Without an argument: of the last one that was answered. Nodes remember some seconds when much is asked, else
-    minutes.
+    Defaults to the most recently completed request. Nodes retain a few seconds of requests under load, and minutes
+    otherwise.
     """
     config = settings.config()
     try:
@@ -232,10 +231,10 @@ def trace(settings: Settings, command: str, slowest: bool) -> None:
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
 @with_settings
 def film(settings: Settings, file: Path) -> None:
-    """Write what has just happened as a page that plays it.
+    """Export the last minute of activity for playback.
 
-    FILE is one HTML page that needs no other. It has the last minute, so it also shows how a leader has died. Of
-    the steady stream of a busy cluster it has samples.
+    FILE is a self-contained HTML page that replays the flight recorders of all nodes, for example to examine a
+    failover. Steady traffic on a busy cluster is sampled.
     """
     config = settings.config()
     try:
@@ -253,7 +252,7 @@ def film(settings: Settings, file: Path) -> None:
 def snapshot(settings: Settings, node: str, wait: float) -> None:
     """Take a snapshot now.
 
-    NODE is an id, or all. Waits until the snapshot is on disk.
+    NODE is a node ID or "all". Waits until the snapshot is durable.
     """
     config = settings.config()
     apis = settings.apis(config)
@@ -280,9 +279,9 @@ def snapshot(settings: Settings, node: str, wait: float) -> None:
 )
 @with_settings
 def verify(settings: Settings, wait: float) -> None:
-    """Check that all nodes hold the same data.
+    """Verify that all replicas have the same state.
 
-    Waits until no commands are open. If clients never stop, the nodes cannot be compared (exit code 4).
+    Waits until no commands are in flight. Under continuous load, the result is inconclusive (exit code 4).
     """
     config = settings.config()
     statuses, quiet = wait_until_quiet(settings.apis(config), wait)
@@ -318,9 +317,9 @@ def _why_unknown(statuses: Statuses, wait: float) -> str:
 @click.option("--seed", type=click.IntRange(0, 2**63 - 1), default=0, show_default=True, help="Seed for random faults.")
 @with_settings
 def fault(settings: Settings, node: str, action: str, rules: tuple[str, ...], seed: int) -> None:
-    """Lose, delay, double or reorder messages on purpose.
+    """Inject message loss, delay, duplication or reordering.
 
-    NODE is an id, or all.
+    NODE is a node ID or "all".
 
     \b
       paxosctl fault all set "*->* delay=20ms jitter=5ms"
@@ -328,9 +327,9 @@ def fault(settings: Settings, node: str, action: str, rules: tuple[str, ...], se
       paxosctl fault 1 set "1->2 loss=0.2" "1->3 kinds=Accept,Learn pause=2s"
       paxosctl fault all clear
 
-    A rule is SRC->DST or SRC<->DST (ids or *) and words: partition, loss=, delay=, jitter=, duplicate=, reorder=,
-    pause=, kinds=. A node applies the rules to the messages that it sends. A partition also drops what
-    it receives.
+    A rule is `SRC->DST` or `SRC<->DST` (node IDs or `*`), followed by any of: partition, loss=, delay=, jitter=,
+    duplicate=, reorder=, pause=, kinds=. Rules apply to a node's outbound messages. A partition also drops inbound
+    messages.
     """
     config = settings.config()
     apis = settings.apis(config)
@@ -348,9 +347,9 @@ def fault(settings: Settings, node: str, action: str, rules: tuple[str, ...], se
 @click.option("--match", default="", help="Only lines that contain this text.")
 @with_settings
 def metrics(settings: Settings, node: str, match: str) -> None:
-    """Print the metrics of a node, in the format of Prometheus.
+    """Print a node's metrics in the Prometheus text format.
 
-    NODE is its id.
+    NODE is a node ID.
     """
     config = settings.config()
     if node == "all":

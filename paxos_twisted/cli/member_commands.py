@@ -1,4 +1,4 @@
-"""paxosctl members: who belongs to the cluster, and how that changes."""
+"""`paxosctl member` and `paxosctl upgrade`: membership changes and format upgrades."""
 
 import time
 from collections.abc import Collection
@@ -41,12 +41,12 @@ from paxos_twisted.consensus.node_metadata import first_majority, has_taken_over
 from paxos_twisted.consensus.primary_backup.settings import NO_PARTITIONS
 
 STARTING = NodeError("it reads its log")
-"""Stands for the status of a node that knows nothing yet."""
+"""Placeholder for the status of a node that has not finished starting."""
 
 ASK_AGAIN_S = 2.0
 LOOK_S = 0.2
 SETTLE_S = 0.6
-"""So long after a change the members connect with each other. Questions would slow them down, and their clients."""
+"""Pause after submitting a change. Polling while the members reconnect would prolong the outage."""
 
 
 @click.command(epilog=EXIT_CODES)
@@ -88,8 +88,11 @@ def members(settings: Settings, action: str, nodes: tuple[int, ...], wait: float
 
 
 def _look(settings: Settings, config: Config, named: Collection[int] = (), deadline: float = 0.0) -> Statuses:
-    """What the nodes of the configuration say, and the members. The file may be old: only those that are `named` are
-    where it says. Until the deadline, nodes may finish reading their logs."""
+    """Fetch the status of the configured nodes and of the members that they report.
+
+    The configuration may be stale, so the cluster's addresses take precedence except for the nodes in `from_config`.
+    Waits until `deadline` for nodes that are replaying their logs.
+    """
 
     def ask(apis: dict[NodeId, NodeApi]) -> Statuses:
         while True:
@@ -101,7 +104,7 @@ def _look(settings: Settings, config: Config, named: Collection[int] = (), deadl
 
     statuses = ask(settings.apis(config))
     asked = {(node.id, str(node.http)) for node in config.nodes}
-    while elsewhere := [  # these may know of yet newer members
+    while elsewhere := [  # These members may know an even later membership.
         one
         for one in _newest(statuses).later_members or _newest(statuses).members
         if one.http and (one.node, one.http) not in asked and not (one.node in named and one.node in config.members)
@@ -118,7 +121,7 @@ def _usable(status: NodeStatus | NodeError, config: Config) -> NodeStatus | Node
 
 
 def _newest(statuses: Statuses) -> NodeStatus:
-    """What the node says that knows the newest members."""
+    """Return the status with the most recent membership, or exit if no node reports one."""
     seen = [status for status in statuses.values() if isinstance(status, NodeStatus) and status.members]
     if not seen:
         fail("no node answers: " + "; ".join(f"node {node}: {seen}" for node, seen in statuses.items()), EXIT_UNKNOWN)
@@ -126,7 +129,7 @@ def _newest(statuses: Statuses) -> NodeStatus:
 
 
 def _apart(statuses: Statuses) -> str:
-    """A sentence if nodes were started with different files, and each group has begun a cluster; else empty."""
+    """Return an error message if disjoint groups of nodes bootstrapped separate clusters, or ""."""
     seen = [one for one in statuses.values() if isinstance(one, NodeStatus)]
     seen = [one for one in seen if one.learner is None and one.role != "forgotten"]
     for one, other in combinations(seen, 2):
@@ -164,7 +167,8 @@ def _show(settings: Settings, config: Config, statuses: Statuses) -> NoReturn:
             notes.append(f"node {node}: {status}")
             continue
         part, applied, note = "vote", status.applied, status.not_ready
-        if not any(one.identity for one in newest.members):  # the cluster has not begun: the node says why
+        # The cluster has not bootstrapped; the note gives the reason.
+        if not any(one.identity for one in newest.members):
             part = "new"
         elif status.learner is not None:
             part, applied, note = "learner", status.learner.applied, _progress(status.learner)
@@ -202,7 +206,7 @@ def _show(settings: Settings, config: Config, statuses: Statuses) -> NoReturn:
 
 
 def _since_ms(member: MemberStatus, statuses: Statuses) -> int | None:
-    """Its own word; if it is away, that of whoever has known it longest."""
+    """Return the join time that the member reports, or else the earliest that another node reports."""
     told = {
         node: status.since_ms[str(member.node)]
         for node, status in statuses.items()
@@ -212,7 +216,7 @@ def _since_ms(member: MemberStatus, statuses: Statuses) -> int | None:
 
 
 def _format_of_all(newest: NodeStatus, statuses: Statuses) -> int:
-    """The newest format that all members know; 0: one of them does not answer."""
+    """Return the highest format version that all members support, or 0 if one is unreachable."""
     seen = [statuses.get(NodeId(member.node)) for member in newest.members]
     return min(status.newest_format if isinstance(status, NodeStatus) else 0 for status in seen)
 
@@ -235,7 +239,7 @@ def _upgrade(settings: Settings, config: Config, statuses: Statuses, deadline: f
 
 
 def _wanted(action: str, nodes: tuple[int, ...], config: Config, newest: NodeStatus) -> list[NodeId]:
-    """The ids of those that shall be members."""
+    """Validate a membership change and return the resulting node IDs."""
     now = {member.node for member in newest.members}
     if action == "set":
         return list(config.members)
@@ -245,7 +249,8 @@ def _wanted(action: str, nodes: tuple[int, ...], config: Config, newest: NodeSta
     if strange := set(gone) - now:
         if set(gone) & now or set(new) - now:
             fail(f"node {min(strange)} is no member. Nothing was changed")
-        click.echo(f"node {min(strange)} is no member", err=True)  # any more, if the command is repeated
+        # Not an error, so that the command is idempotent.
+        click.echo(f"node {min(strange)} is no member", err=True)
     elif gone and (both := set(new) & now - set(gone)):
         fail(f"node {min(both)} is a member already, so it cannot replace another one. Nothing was changed")
     wanted = (now - set(gone)) | set(new)
@@ -259,7 +264,10 @@ def _wanted(action: str, nodes: tuple[int, ...], config: Config, newest: NodeSta
 def _set(
     settings: Settings, config: Config, statuses: Statuses, deadline: float, named: Collection[int], nodes: list[NodeId]
 ) -> None:
-    """Those that are `named` get the address of the configuration, and count with the data directory that they have."""
+    """Change the membership to `nodes`, in several steps if necessary.
+
+    Nodes in `from_config` join with their configured addresses and current storage IDs. Other members are unchanged.
+    """
     newest = _newest(statuses)
     serving = [status for status in statuses.values() if isinstance(status, NodeStatus) and status.leader != NO_NODE]
     if len({status.rescue for status in serving}) > 1:
@@ -280,13 +288,13 @@ def _set(
         if isinstance(status, NodeStatus):
             identity = status.identity
             for own, address in ((status.address, node.address), (status.http, node.http)):
-                if own not in ("", str(address)):  # it does not say while it starts
+                if own not in ("", str(address)):  # A starting node reports no address.
                     fail(
                         f"node {one} has the address {own} in its own file, and {address} in {config.path}: correct "
                         "the one that is wrong. Nothing was changed"
                     )
         elif node.id in known:
-            identity = known[node.id]  # it is away, and stays a member
+            identity = known[node.id]  # An unreachable member keeps its storage ID.
             if (str(node.address), str(node.http or "")) != (members[one].address, members[one].http):
                 fail(
                     f"{config.path} would move node {one}, which does not answer there ({status}). The cluster knows "
@@ -297,7 +305,7 @@ def _set(
             fail(f"node {node.id} is to become a member, but does not answer ({status}): start it first", EXIT_UNKNOWN)
         wanted.append(MemberStatus(node.id, str(node.address), str(node.http or ""), identity))
     up = [NodeId(member.node) for member in wanted if _is_there(member, statuses)]
-    # Who has forgotten something gets the state anew in the next epoch, also if it keeps its data directory.
+    # A fenced node receives a fresh copy of the state in the next epoch, even if it keeps its data directory.
     shut_out = {node for node in up if _is_shut_out(statuses.get(node), newest)}
     if {*wanted} == {*newest.members} and not shut_out and not any(_is_astray(statuses[node], newest) for node in up):
         _wait_for_majority(settings, config, newest, deadline)
@@ -354,21 +362,27 @@ def _set(
 
 
 def _next_step(wanted: list[MemberStatus], staying: Collection[int], up: Collection[int]) -> list[MemberStatus]:
-    """The wanted members, or as many of them that those who stay are a majority: 3, 5, 7. So clients wait for no new
-    node. Only a single member cannot be a majority of more."""
+    """Return the largest step toward `target` in which the staying members remain a majority.
+
+    Growing as 3, 5, 7 means that clients never wait for a new node. The exception is a single member, which cannot be a
+    majority of a larger cluster and grows to 3.
+    """
     nodes, size = [*staying, *(node for node in up if node not in staying)], max(2 * len(staying) - 1, 3)
     return [member for member in wanted if member.node in nodes[:size]] if size < len(wanted) else wanted
 
 
 def _is_there(member: MemberStatus, statuses: Statuses) -> bool:
-    """Whether it answers, and has this data directory."""
+    """Return whether the member is reachable and has the expected storage ID."""
     status = statuses.get(NodeId(member.node))
     return isinstance(status, NodeStatus) and status.identity == member.identity
 
 
 def _check_addresses(running: list[MemberStatus], before: list[MemberStatus]) -> None:
-    """So far we have only used HTTP; the members will dial another port. If a firewall keeps us from that port of all
-    nodes, we cannot tell."""
+    """Exit if the peer port of a new or moved member is unreachable.
+
+    Earlier checks used only the HTTP port. If no member's peer port is reachable, a firewall probably blocks this host,
+    and the check is skipped.
+    """
     troubles = {}
     for member in running if any(member not in before for member in running) else ():
         try:
@@ -385,7 +399,10 @@ def _check_addresses(running: list[MemberStatus], before: list[MemberStatus]) ->
 
 
 def _wait_for_majority(settings: Settings, config: Config, newest: NodeStatus, deadline: float) -> None:
-    """The command may be a repetition, and the change be known only to nodes that have left."""
+    """Wait until a majority of the members has entered the latest epoch.
+
+    If the command is a retry, the change may so far be known only to removed nodes.
+    """
     apis = {NodeId(member.node): settings.api(config, member) for member in newest.members}
     while newest.epoch:
         seen = [status for status in all_statuses(apis).values() if isinstance(status, NodeStatus)]
@@ -406,14 +423,17 @@ def _is_shut_out(status: NodeStatus | NodeError | None, newest: NodeStatus) -> b
 
 
 def _is_astray(status: NodeStatus | NodeError, newest: NodeStatus) -> bool:
-    """Before the first seal a member may have other addresses than the majority, which then refuses it."""
+    """Return whether a member disagrees with `latest` about addresses.
+
+    This can happen before the first reconfiguration, and causes the majority to reject the member.
+    """
     if not isinstance(status, NodeStatus) or status.epoch != newest.epoch or status.learner is not None:
         return False
     return {(one.node, one.address) for one in status.members} != {(one.node, one.address) for one in newest.members}
 
 
 def _wait_for_learners(apis: dict[NodeId, NodeApi], newest: NodeStatus, deadline: float) -> None:
-    """Until the new nodes have caught up, without a vote. One whose file is old is told who the members are."""
+    """Wait for learners to catch up, sending the membership to those with a stale configuration."""
     order = {"epoch": newest.epoch, "members": newest.members}
     while True:
         lacks = {node: lack for node, status in all_statuses(apis).items() if (lack := _lack(status))}
@@ -427,7 +447,7 @@ def _wait_for_learners(apis: dict[NodeId, NodeApi], newest: NodeStatus, deadline
 
 
 def _lack(status: NodeStatus | NodeError) -> str:
-    """Why a new node cannot be let in now."""
+    """Return the reason a new node cannot join yet, or "" if it can."""
     if isinstance(status, NodeError):
         return str(status)
     if status.is_starting:
@@ -446,12 +466,16 @@ def _progress(learner: LearnerStatus | None) -> str:
 
 
 def _prepare(apis: dict[NodeId, NodeApi], newest: NodeStatus, wanted: list[MemberStatus], deadline: float) -> None:
-    """The nodes write snapshots now, so that clients need not wait for that. Those that clients would wait for get
-    nearly all of the time that is left. The others get half of it; those that leave get none."""
+    """Have the nodes take snapshots before the change, to shorten the pause that clients see.
+
+    Nodes needed to resume service may use 90% of the remaining time, and other target members half. Nodes that are
+    being removed are not awaited.
+    """
     order, begun = {"epoch": newest.epoch, "members": wanted}, time.monotonic()
     before = [(seat.node, seat.identity) for seat in newest.seats]
     first = [node for node in first_majority(before, [one.seat for one in wanted]) if node in apis]
-    needed = len(first) if newest.engine == "primary-backup" else len(wanted) // 2 + 1  # they are the first view
+    # With primary-backup, all of these nodes form the first view.
+    needed = len(first) if newest.engine == "primary-backup" else len(wanted) // 2 + 1
     while True:
         answers = ask_all(apis.values(), lambda api: api.order("prepare", order))
         busy = [NodeId(one.node) for one in wanted if one.node in answers and _is_busy(answers[NodeId(one.node)])]
@@ -470,7 +494,7 @@ def _prepare(apis: dict[NodeId, NodeApi], newest: NodeStatus, wanted: list[Membe
 
 
 def _is_busy(answer: Any) -> bool:
-    """One that is silent may only have much to do."""
+    """Return whether a node is still preparing. A timeout counts as busy."""
     if isinstance(answer, NodeError):
         return not isinstance(answer, NobodyListens | NodeRefused)
     return not answer.get("is_ready")
@@ -486,11 +510,15 @@ def _change(
     deadline: float,
     format_no: int,
 ) -> None:
-    """Ask for the change, again when a leader has died with it, until the new members that were up are up to date.
-    Somebody else may go further meanwhile, towards the same `goal`."""
+    """Submit a reconfiguration and wait until `live_count` members are ready in the new epoch.
+
+    The request is resubmitted in case the leader fails. A concurrent change is tolerated if it moves further toward
+    `final_target`.
+    """
     newest = _newest(statuses)
     busiest = sorted(newest.members, key=lambda member: -_work_of(statuses.get(NodeId(member.node))))
-    before = [settings.api(config, member) for member in busiest]  # one that has to go may lead
+    # The leader may be a node that is being removed.
+    before = [settings.api(config, member) for member in busiest]
     after = {NodeId(member.node): settings.api(config, member) for member in wanted}
     order = {"epoch": newest.epoch, "members": wanted, "format": format_no}
     asked_s, refusals = float("-inf"), list[str]()
@@ -505,11 +533,11 @@ def _change(
             return
         now = time.monotonic()
         there = [str(member.node) for member in wanted if _is_there(member, statuses)]
-        if len(there) <= len(wanted) // 2:  # they have gone since the first look
+        if len(there) <= len(wanted) // 2:  # Nodes have failed since the initial check.
             refusals = [f"of the new members only {', '.join(there) or 'none'} answer: they could not go on"]
         elif not is_decided and now - asked_s >= ASK_AGAIN_S:
             asked_s, refusals = now, _ask(before, order)
-            before.reverse()  # one that is cut off may take every order
+            before.reverse()  # Otherwise a partitioned node could accept every attempt.
         if now >= deadline and is_decided:
             waiting = [
                 f"node {node}: {one if isinstance(one, NodeError) else one.not_ready or 'it is not there yet'}"
@@ -523,12 +551,12 @@ def _change(
 
 
 def _work_of(status: NodeStatus | NodeError | None) -> int:
-    """The seal had better go with the commands of clients: to the leader, or to whoever has proposed most."""
+    """Rank a node by leadership and commits, so that the change takes the same path as client commands."""
     return (status.role == "leader") + sum(status.commits.values()) if isinstance(status, NodeStatus) else 0
 
 
 def _ask(apis: list[NodeApi], order: Any) -> list[str]:
-    """Whoever leads takes the order. Returns what to say if nothing comes of it."""
+    """Try each node until one accepts the request. Return the errors to report if it is never decided."""
     refusals = []
     for api in apis:
         try:
@@ -536,5 +564,5 @@ def _ask(apis: list[NodeApi], order: Any) -> list[str]:
         except NodeError as error:
             refusals.append(f"node {api.node}: {error}")
         else:
-            return [f"node {api.node} has taken the order, but it is not decided"]  # the others have no time now
+            return [f"node {api.node} has taken the order, but it is not decided"]
     return refusals

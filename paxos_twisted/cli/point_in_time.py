@@ -1,6 +1,6 @@
-"""The state that a backup or an archive holds: after all of it, or at an earlier moment or slot.
+"""Point-in-time recovery from backups and archives.
 
-An archive gives the newest backup before that, and then applies the commands behind it, as a node does.
+Recovery loads the latest base backup before the target and replays the archived commands after it.
 """
 
 import contextlib
@@ -36,23 +36,25 @@ from paxos_twisted.storage.backup import Backup, BackupError, Head
 
 
 class Point(NamedTuple):
-    """A point in the life of a cluster: a slot, or a moment."""
+    """The slot or time at which recovery stops."""
 
     slot: Slot | None
     date_ms: int = 0
-    """Since 1970."""
+    """The target Unix time, used if `slot` is None."""
     epoch: int = 0
-    """The slot is in this epoch, or a later one. (Replicas of EPaxos do not count alike until an epoch ends: then the
-    numbers may jump.)"""
+    """The earliest epoch that contains the slot.
+
+    EPaxos replicas number slots independently within an epoch, so slot numbers can jump at an epoch boundary.
+    """
 
 
 class PointType(click.ParamType[Point]):
-    """A slot, or a moment in local time."""
+    """A Click parameter type for a slot number or an ISO 8601 time, local by default."""
 
     name = "point"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Point:
-        """Read it."""
+        """Parse a recovery target."""
         if isinstance(value, Point):
             return value
         if value.isdecimal():
@@ -64,7 +66,7 @@ class PointType(click.ParamType[Point]):
 
 
 class Found(NamedTuple):
-    """A state, as a backup would have it."""
+    """A recovered state in snapshot form."""
 
     head: Head
     slot: Slot
@@ -73,18 +75,18 @@ class Found(NamedTuple):
 
 
 def date(date_ms: int) -> str:
-    """For people."""
+    """Format a Unix timestamp in local time."""
     return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(date_ms / 1000))
 
 
 @contextlib.contextmanager
 def opened(file: Path) -> Iterator[Backup]:
-    """A backup, to be read to its end. If it cannot be read, the program ends."""
+    """Yield a backup reader, which the caller must exhaust. Exit if the file is unreadable or corrupt."""
     try:
         with gzip.open(file) as source:
             yield Backup(source)
             with contextlib.suppress(EOFError, gzip.BadGzipFile, zlib.error):
-                if not source.read(1):  # only now gzip looks at its own checksum
+                if not source.read(1):  # gzip verifies its checksum only at EOF.
                     return
             raise BackupError("its end is damaged")
     except BackupError as error:
@@ -94,19 +96,19 @@ def opened(file: Path) -> Iterator[Backup]:
 
 
 def disk_failed(error: OSError, file: Path) -> NoReturn:
-    """End the program."""
+    """Report a failed file operation and exit."""
     fail(f"{error.filename or file}: {error.strerror}")
 
 
 def read_backup(file: Path) -> Found:
-    """All of a backup."""
+    """Load a backup into memory."""
     with opened(file) as backup:
         pieces = list(backup)
     return Found(backup.head, backup.head.slot, pieces, backup.digest)
 
 
 def _usable_logs(folder: Path) -> list[tuple[Path, Read]]:
-    """Each with its first passage. If there is none, the program ends."""
+    """Return each readable log file with its first segment, or exit if there are none."""
     logs = [(path, first) for path in logs_in(folder) if (first := next(passages(path), None)) is not None]
     if not logs:
         _check_files(folder)
@@ -120,13 +122,14 @@ def _check_files(folder: Path) -> None:
 
 
 def read_archive(folder: Path, until: Point | None) -> Found:
-    """What an archive has until then."""
+    """Recover the state at `until`, or the latest state if it is None."""
     logs = _usable_logs(folder)
     begun = [path for path, first in logs if until is None or _is_before(first, until)]
     if not begun:
         fail(f"{folder} begins later: {date(logs[0][1].date_ms)}, after slot {logs[0][1].passage.slot}")
     path = begun[-1]
-    if until is not None and (slot := until.slot) is not None:  # a later log may count from an earlier slot on
+    # A later log may restart from a lower slot number.
+    if until is not None and (slot := until.slot) is not None:
         path = next((one for one in begun[::-1] if any(read.passage.end[1] >= slot for read in passages(one))), path)
         for before in begun[: begun.index(path)][-1:]:
             log, last = deque(passages(before), maxlen=1)[0].passage.end
@@ -135,7 +138,7 @@ def read_archive(folder: Path, until: Point | None) -> Found:
                 click.echo(f"slot {slot} is taken from {path.name}; {other}", err=True)
     again = Replay(read_backup(path.with_suffix(BACKUP)))
     is_there = again.go_on(path, until)
-    if until is None:  # else the point was reached, or that is told
+    if until is None:  # With a target, failure to reach it is reported below.
         for flaw in flaws_in(folder, path.stem):
             click.echo(f"{flaw}: what came after slot {again.state.applied} is left out", err=True)
     if not is_there and path == logs[-1][0]:
@@ -156,9 +159,9 @@ def _is_before(first: Read, until: Point) -> bool:
 
 
 def _application(name: str) -> App:
-    """One of ours; or one's own, which the configuration of the running command brings."""
+    """Look up an application, loading the cluster configuration to register a custom one if needed."""
     if name not in APPLICATIONS:
-        with contextlib.suppress(click.UsageError):  # there is none
+        with contextlib.suppress(click.UsageError):  # No configuration was found.
             click.get_current_context().obj.config()
     if name not in APPLICATIONS:
         fail(f"the application {name} is not known here: give --config FILE of a cluster that runs it")
@@ -166,11 +169,11 @@ def _application(name: str) -> App:
 
 
 class Replay:
-    """A state to which archived commands are applied."""
+    """Replayer of archived commands on top of a base backup."""
 
     def __init__(self, backup: Found) -> None:
         self.date_ms = backup.head.date_ms
-        """Until then it is known that there was nothing more."""
+        """The Unix time up to which the state is known to be complete."""
         self._head = head = backup.head
         application = _application(head.application).state_machine()
         application.format = head.format
@@ -178,14 +181,14 @@ class Replay:
             application, head.session_expiry, is_ordered=ENGINES[head.engine].is_ordered, state_mib=head.state_mib
         )
         self.state.epoch = head.epoch
-        self.state.is_awaited = lambda client: False  # nobody: reads are not executed
+        self.state.is_awaited = lambda client: False  # No client awaits a reply, so reads are skipped.
         try:
             self.state.install(backup.slot, backup.pieces, backup.digest)
         except SnapshotError as error:
             fail(str(error))
 
     def go_on(self, path: Path, until: Point | None) -> bool:
-        """Apply the commands of a log, and say whether it goes so far."""
+        """Apply the commands in a log file up to `until`, and return whether the target was reached."""
         for read in passages(path):
             for decided_ms, run in read.passage.runs:
                 date_ms = read.date_of(decided_ms)
@@ -208,7 +211,7 @@ class Replay:
             replay(state, run.slot, run.count, run.body, last)
         except UnsupportedCommandError as error:
             fail(str(error))
-        if state.seal is not None:  # as each node goes on when the members have changed
+        if state.seal is not None:  # Switch epochs, as a node does after a reconfiguration.
             if problem := problem_of(state.seal.format):
                 fail(f"from slot {state.applied} on the archive {problem}")
             state.pass_seal(state.seal)
@@ -216,13 +219,13 @@ class Replay:
             self._head = replace(self._head, epoch=state.epoch, format=state.application.format)
 
     def found(self) -> Found:
-        """The state as it is now."""
+        """Serialize the current state."""
         pieces = list(pieces_of(self.state))
         return Found(self._head, self.state.applied, pieces, digest_of(self.state.applied, pieces))
 
 
 class Stretch(NamedTuple):
-    """A part of an archive, from a backup on: each slot and each moment in it can be restored."""
+    """A range of slots and times that can be restored from one base backup."""
 
     backup: Path
     first: Slot
@@ -230,12 +233,14 @@ class Stretch(NamedTuple):
     begin_ms: int
     end_ms: int
     is_followed: bool
-    """By the next one, or it is the last: nothing is missing in between."""
+    """True if the next window follows without a gap, or if this is the last window."""
 
 
 def check_archive(folder: Path) -> Iterator[Stretch]:
-    """Apply everything in an archive, and compare each backup with the state to which the commands before it lead. The
-    program ends at the first state that is wrong; or, if a file is damaged or lost, when all that is left was told."""
+    """Replay an archive, compare each backup with the replayed state, and yield the recovery windows.
+
+    Exits at the first mismatch. Corrupt or missing log files cause an exit after all windows have been yielded.
+    """
     logs = _usable_logs(folder)
     backup = read_backup(logs[0][0].with_suffix(BACKUP))
     for (path, begin), following in zip_longest(logs, [path for path, _ in logs[1:]]):

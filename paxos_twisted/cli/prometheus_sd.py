@@ -1,7 +1,7 @@
-"""paxosctl targets: tells Prometheus where the members are.
+"""`paxosctl prometheus-sd`: file-based service discovery for Prometheus.
 
-Prometheus could ask the nodes itself (`http_sd_configs`). But it keeps the last answer of a node that is gone for ever,
-and asks only those that stand in its configuration.
+HTTP discovery (`http_sd_configs`) is unsuitable because Prometheus queries only statically configured nodes and keeps
+the last response of a removed node forever.
 """
 
 import time
@@ -19,16 +19,16 @@ from paxos_twisted.config.config import Config
 LOOK_S: Final = 2.0
 
 Pages = Mapping[int, str]
-"""host:port for HTTP, by node."""
+"""HTTP addresses as host:port, by node ID."""
 
 
 def pages_of(config: Config) -> Pages:
-    """Those of a configuration."""
+    """Return the HTTP addresses listed in a configuration."""
     return {node.id: str(node.http) for node in config.nodes if node.http is not None}
 
 
 def targets_text(cluster: str, pages: Pages) -> str:
-    """A file for `file_sd_configs`. Rules and dashboards rely on its labels."""
+    """Render a `file_sd_configs` file with the labels that the rules and dashboards expect."""
     entries = [{"targets": [pages[node]], "labels": {"cluster": cluster, "node": str(node)}} for node in sorted(pages)]
     return f"# Nodes of cluster {cluster}.\n" + yaml.safe_dump(entries, sort_keys=False)
 
@@ -37,10 +37,10 @@ def targets_text(cluster: str, pages: Pages) -> str:
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
 @with_settings
 def targets(settings: Settings, file: Path) -> None:
-    """Keep the targets of Prometheus in FILE, until ctrl-C.
+    """Keep a Prometheus target file up to date.
 
-    They follow every change of members. It asks the nodes of FILE and of the configuration, so one of them is enough.
-    While no node serves, FILE stays as it is.
+    Runs until interrupted and rewrites FILE after each membership change. Any one serving node listed in FILE or in the
+    configuration is sufficient. FILE is left unchanged while the cluster is unavailable.
     """
     config = settings.config()
     trouble = ""
@@ -64,7 +64,7 @@ def targets(settings: Settings, file: Path) -> None:
 
 
 def _read(file: Path) -> Pages:
-    """The targets in a file that may be missing or empty. If it holds something else, the program ends."""
+    """Read a target file, treating a missing file as empty. Exit if it is malformed."""
     try:
         entries = yaml.safe_load(file.read_bytes()) or []
         return {int(one["labels"]["node"]): str(one["targets"][0]) for one in entries}
@@ -77,10 +77,10 @@ def _read(file: Path) -> Pages:
 
 
 def _ask(settings: Settings, config: Config, written: Pages) -> Pages:
-    """The first node that serves knows the members.
+    """Fetch the members' HTTP addresses from the first node that is serving.
 
     Raises:
-        NodeError: none does.
+        NodeError: No node is serving.
     """
     troubles = []
     for node, http in dict.fromkeys([*written.items(), *pages_of(config).items()]):

@@ -1,4 +1,4 @@
-"""What people see of a cluster: tables of nodes and of checks."""
+"""Terminal rendering of cluster status and check results."""
 
 from collections.abc import Mapping, Sequence, Set
 from typing import Final
@@ -14,7 +14,7 @@ from paxos_twisted.common.address import REFUSED
 from paxos_twisted.common.types import NodeId
 
 HASH_DIGITS: Final = 8
-"""Of a state hash, as people compare them by eye."""
+"""The number of state hash digits to display."""
 
 STYLES: Final[Mapping[str, str]] = {
     Verdict.OK: "green",
@@ -35,22 +35,24 @@ COLUMNS: Final[Mapping[str, JustifyMethod]] = {
     "hash": "left",
     "up": "right",
 }
-"""Of the table of nodes, and the side at which each is aligned."""
+"""The node table's columns and their alignment."""
 
 DISPENSABLE: Final = ("sessions", "up", "round", "disk", "peers")
-"""Columns that a narrow terminal does not show, the first to go first."""
+"""Columns to drop on a narrow terminal, in order."""
 
 UNBOUNDED: Final = 1000
-"""Wider than any table of ours."""
+"""A width large enough to measure any table without wrapping."""
 
 Statuses = Mapping[NodeId, NodeStatus | NodeError]
 
 
 def cluster_screen(name: str, statuses: Statuses, processes: Mapping[NodeId, str] | None = None) -> RenderableType:
-    """All nodes of a cluster, and whatever is remarkable below.
+    """Render a summary line, the node table and any warnings.
 
     Args:
-        processes: the state of each node's process, when it runs on this machine.
+        name: The cluster name.
+        statuses: Each node's status or error.
+        processes: Each node's process state, if the cluster runs on this host.
     """
     known = {node: status for node, status in statuses.items() if isinstance(status, NodeStatus)}
     states = processes or {}
@@ -71,7 +73,7 @@ def cluster_screen(name: str, statuses: Statuses, processes: Mapping[NodeId, str
 
 
 class _Nodes:
-    """The table of nodes. Where it is too wide for the terminal, columns are left out rather than cut."""
+    """A node table that drops optional columns to fit the terminal."""
 
     def __init__(self, rows: Sequence[Mapping[str, Text]]) -> None:
         self._rows = rows
@@ -96,7 +98,7 @@ class _Nodes:
 
 
 def checks_table(checks: Sequence[Check]) -> Table:
-    """One line a check: a mark, what was looked at, what was seen."""
+    """Render one row per check, with its verdict symbol, name and details."""
     table = Table.grid(padding=(0, 1))
     table.add_column(no_wrap=True)
     table.add_column(no_wrap=True)
@@ -109,7 +111,7 @@ def checks_table(checks: Sequence[Check]) -> Table:
 
 
 def duration(seconds: float) -> str:
-    """A time as short as it can be said: 3.2 s, 45 s, 2 min, 3 h, 4 d."""
+    """Format a duration compactly, such as "3.2 s", "2 min" or "4 d"."""
     if seconds < 10:
         return f"{seconds:.1f} s"
     for length, unit in ((86_400, "d"), (3_600, "h"), (60, "min")):
@@ -119,7 +121,7 @@ def duration(seconds: float) -> str:
 
 
 def size(count: int) -> str:
-    """Bytes with a unit that fits."""
+    """Format a byte count with a decimal unit."""
     value = float(count)
     for unit in ("B", "kB", "MB", "GB"):
         if value < 1000:
@@ -152,7 +154,7 @@ def _title(name: str, statuses: Statuses, known: Mapping[NodeId, NodeStatus], st
 
 
 def _lacks_majority(statuses: Statuses, known: Mapping[NodeId, NodeStatus], starting: Set[NodeId]) -> bool:
-    """Whether too few nodes answer us to decide anything, or soon will. (One that leads knows better.)"""
+    """Return whether there is no leader and too few nodes are reachable or starting to form a quorum."""
     return who_leads(known.values()) is None and len(known) + len(starting) <= len(statuses) // 2
 
 
@@ -164,11 +166,11 @@ def _node_row(status: NodeStatus, highest: int, is_odd: bool) -> dict[str, Text]
         "replica": Text("● replica", "bold green"),
     }.get(status.role, Text(f"◌ {status.role}", "yellow"))
     if not status.ready and status.role != "leader":
-        role = Text(f"◌ {status.role}", "yellow")  # it knows no leader, or lacks slots
+        role = Text(f"◌ {status.role}", "yellow")  # The node has no leader or is catching up.
     disk_style = "" if status.disk.state == "good" else "bold red"
     disk = size(status.disk.bytes) if status.disk.state == "good" else status.disk.state
     digest = status.state_hash.digest[:HASH_DIGITS] or "-"
-    rounds = {"round": Text(str(status.round))} if status.round >= 0 else {}  # where nobody leads there are none
+    rounds = {"round": Text(str(status.round))} if status.round >= 0 else {}  # Leaderless engines have no rounds.
     return {
         "node": Text(str(status.node)),
         "role": role,
@@ -183,7 +185,7 @@ def _node_row(status: NodeStatus, highest: int, is_odd: bool) -> dict[str, Text]
 
 
 def _slots(status: NodeStatus, highest: int) -> Text:
-    """How many are decided, as this node knows; and what it lacks."""
+    """Render the number of decided slots, with any replication lag and apply lag."""
     text = Text(f"{status.adu + 1:,}")
     if status.adu < highest:
         text.append(f" -{highest - status.adu:,}", "yellow")
@@ -193,7 +195,7 @@ def _slots(status: NodeStatus, highest: int) -> Text:
 
 
 def _peers(peers: Mapping[str, PeerStatus]) -> Text:
-    """Their ids, marked when something is wrong, and the longest round trip."""
+    """Render the peer IDs, flagging disconnected and suspected peers, and the highest round-trip time."""
     text = Text()
     slowest: float | None = None
     for peer, seen in sorted(peers.items(), key=lambda item: int(item[0])):
@@ -217,7 +219,7 @@ def _role_of_silent(state: str | None) -> Text:
 
 
 def _odd_hashes(known: Mapping[NodeId, NodeStatus]) -> set[str]:
-    """Digests that differ from another one of the same slot."""
+    """Return the state hashes that differ from another node's hash for the same slot."""
     digests: dict[int, set[str]] = {}
     for status in known.values():
         if status.state_hash.digest:
@@ -244,7 +246,7 @@ def _remarks(statuses: Statuses, known: Mapping[NodeId, NodeStatus], starting: S
 
 
 def _lost_links(known: Mapping[NodeId, NodeStatus]) -> list[str]:
-    """Why nodes do not reach others. That a dead one refuses connections is said already."""
+    """Describe failed peer connections, omitting those refused by nodes already reported as down."""
     told: dict[str, list[str]] = {}
     for node, status in known.items():
         for peer, seen in status.peers.items():

@@ -1,4 +1,4 @@
-"""The way of one command: from the moment when its client asks, over the messages about its slot, to the answer."""
+"""Request traces and recordings built from the nodes' flight recorders."""
 
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
@@ -19,17 +19,17 @@ from paxos_twisted.observability.recording_segment import Reel, Reels
 
 
 class Step(msgspec.Struct, frozen=True, order=True):
-    """Something on the way."""
+    """One event in a request trace."""
 
     time_us: int
-    """Since 1970, by our clock."""
+    """Unix time on the local clock."""
     who: str
-    """The node, and to whom it speaks."""
+    """The node ID, followed by the recipients if the step sends a message."""
     text: str
 
 
 class Way(msgspec.Struct, frozen=True):
-    """A command that was answered."""
+    """The timeline of one completed client request."""
 
     client: str
     seq: int
@@ -41,10 +41,10 @@ class Way(msgspec.Struct, frozen=True):
 def tell(
     apis: Mapping[NodeId, NodeApi], what: Callable[[NodeApi], Reels] = NodeApi.minute
 ) -> dict[NodeId, tuple[int, Reels]]:
-    """What all nodes that answer have noted, and how many microseconds the clock of each is ahead of ours.
+    """Return each reachable node's clock offset in microseconds and its recorded segments.
 
     Raises:
-        NodeError: none answers.
+        NodeError: No node is reachable.
     """
     ahead_ns = date_ns(0)
 
@@ -61,11 +61,11 @@ def tell(
 
 
 Told = Mapping[NodeId, tuple[int, Reels]]
-"""What `tell` returns."""
+"""The clock offset in microseconds and the recorded segments of each node."""
 
 
 def film(config: Config, told: Told, before: Told | None = None) -> str:
-    """The page that plays what the nodes remember. `before`: what those have told that have died since."""
+    """Render an HTML playback page. `earlier` supplies the recordings of nodes that have since failed."""
     shared = config.shared
     gone = {node: reels for node, reels in (before or {}).items() if node not in told}
     empty = Film(shared.cluster, shared.engine, shared.application, config.members, 0)
@@ -73,10 +73,10 @@ def film(config: Config, told: Told, before: Told | None = None) -> str:
 
 
 def trace(apis: Mapping[NodeId, NodeApi], wanted: str, *, is_slowest: bool) -> Way:
-    """The way of the command `wanted`, as client/seq; of the last one when that is empty, or the slowest.
+    """Trace the request "client/seq", or the latest or slowest request if `request_id` is empty.
 
     Raises:
-        NodeError: no node answers, or none remembers such a command.
+        NodeError: No node is reachable, or no matching request was recorded.
     """
     reels = [(reel.start - ahead, reel) for ahead, told in tell(apis, NodeApi.reels).values() for reel in told.reels]
     asked: dict[tuple[str, int], list[tuple[int, int]]] = {}
@@ -90,7 +90,7 @@ def trace(apis: Mapping[NodeId, NodeApi], wanted: str, *, is_slowest: bool) -> W
     took = {call: end - min(asked[call])[0] for call, (end, _, _) in answered.items() if call in asked}
     if wanted:
         chosen = [call for call in took if wanted == f"{call[0]}/{call[1]}"]
-    else:  # one of whose messages no node has forgotten any
+    else:  # Consider only requests whose messages every node still retains.
         first = {reel.node: start + int(str(reel.messages[0][0])) for start, reel in reversed(reels) if reel.messages}
         begin = max(first.values(), default=0)
         chosen = [call for call in took if min(asked[call])[0] >= begin]
@@ -108,7 +108,7 @@ def trace(apis: Mapping[NodeId, NodeApi], wanted: str, *, is_slowest: bool) -> W
 
 
 def _about(slot: int, start: int, reel: Reel) -> Iterator[Step]:
-    """The messages that a node has sent or received about a slot."""
+    """Yield a step for each message about `slot` that a node sent or received."""
     for at, others, which, *values in reel.messages:
         kind = reel.kinds[int(str(which))]
         numbers: dict[str, Any] = dict(zip(kind.numbers, values, strict=True))
@@ -122,7 +122,7 @@ def _about(slot: int, start: int, reel: Reel) -> Iterator[Step]:
 
 
 def show(way: Way) -> None:
-    """Print it, with the time since the client has asked."""
+    """Print a trace, with times relative to the request's arrival."""
     begin = way.steps[0].time_us
     where = f"slot {way.slot}" if way.slot != NO_SLOT else "it took no slot"
     click.echo(f"client {way.client}, call {way.seq}: {way.took_us / 1000:.1f} ms, {where}")

@@ -1,8 +1,10 @@
-"""paxosctl live: brings the live page to a browser, which has no certificate of ours and does not trust our authority.
+"""`paxosctl ui`: a local proxy that serves the live web UI.
 
-    browser ── clear text, on this machine only ──> paxosctl ── TLS, as whoever has started it ──> each node
+A browser has no client certificate and does not trust the cluster's CA, so the proxy connects on its behalf::
 
-Every path begins with a random key, so that other accounts of this machine and other pages in the browser get nothing.
+    browser ── plaintext, loopback only ──> paxosctl ── TLS, with the user's credentials ──> each node
+
+Every path starts with a random key, which keeps out other local users and other websites.
 """
 
 import hmac
@@ -29,10 +31,10 @@ TEXT: Final = "text/plain; charset=utf-8"
 @click.option("--port", type=click.IntRange(0, 65535), default=0, help="On this machine. Default: any free one.")
 @with_settings
 def live(settings: Settings, port: int) -> None:
-    """Serve the live page, with buttons.
+    """Serve the live web UI.
 
-    With them you cut nodes off, slow them down, mend them, and let another one lead. The address works on this machine
-    only, and with your rights, until you press ctrl-C.
+    The UI can partition, delay and heal nodes, and transfer leadership. It uses your permissions and is reachable only
+    from this host. Press Ctrl-C to stop.
     """
     config = settings.config()
     apis = settings.apis(config)
@@ -60,10 +62,10 @@ class _Relay(ThreadingHTTPServer):
         self._page = film.live_page(places, has_buttons=True).encode()
 
     def answer(self, method: str, path: str) -> tuple[int, str, bytes]:
-        """Code, type and body for /KEY/, /KEY/NODE/reels?after=… and /KEY/NODE/BUTTON.
+        """Return the status, content type and body for the UI itself, a node's recording or an action.
 
         Raises:
-            NodeError: the node does not answer, or refuses.
+            NodeError: The node is unreachable or rejected the request.
         """
         key, *rest = path[1:].split("/")
         if not hmac.compare_digest(key.encode(), self.key.encode()):
@@ -88,14 +90,14 @@ class _Visit(BaseHTTPRequestHandler):
     timeout = 10
 
     def handle(self) -> None:
-        with suppress(ConnectionError):  # the page was closed
+        with suppress(ConnectionError):  # The browser closed the connection.
             super().handle()
 
     def do_GET(self) -> None:
         try:
             code, kind, body = self.server.answer(self.command, self.path)
         except NobodyListens:
-            return  # no answer at all: so the page tells a dead node from a silent one
+            return  # Send no response, so that the UI can distinguish a dead node from an unresponsive one.
         except NodeError as error:
             code, kind, body = 502, TEXT, str(error).encode()
         self.send_response(code)
@@ -110,4 +112,4 @@ class _Visit(BaseHTTPRequestHandler):
         self.do_GET()
 
     def log_message(self, *_: Any, **__: Any) -> None:
-        """Nothing: the page asks ten times a second."""
+        """Suppress the access log, because the UI polls ten times per second."""

@@ -1,4 +1,4 @@
-"""paxosctl users and audit: who may do what, and who has done what."""
+"""`paxosctl user` and `paxosctl audit`: user management and the audit log."""
 
 import re
 import secrets
@@ -22,25 +22,25 @@ from paxos_twisted.security.password import token_of
 from paxos_twisted.statemachine.users import digest_of
 
 WAIT_S: Final = 10.0
-"""For a node that takes orders: an election is much shorter."""
+"""Time to keep retrying a request. It is much longer than a leader election."""
 
 PAUSE_S: Final = 0.1
 
 
 class Days(click.ParamType[int]):
-    """Days, as in 90d."""
+    """A Click parameter type for a number of days, such as 90d."""
 
     name = "days"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        """How many."""
+        """Return the number of days."""
         if not (found := re.fullmatch(r"([1-9]\d{0,4})d", value)):
             self.fail(f"{value!r} is no number of days; write 90d", param, ctx)
         return int(found[1])
 
 
 def _new_password(config: Config, name: str) -> str:
-    """Ask for it, and make a token of it."""
+    """Prompt for a new password and return the token derived from it."""
     who = who_asks(config)
     if not isinstance(who, Identity):
         fail(str(who or "connections are in clear text (security: clear): nobody needs a password"))
@@ -119,9 +119,9 @@ def users(settings: Settings, action: str, name: str | None, may: tuple[str, ...
 @click.command(epilog=EXIT_CODES)
 @with_settings
 def audit(settings: Settings) -> None:
-    """Show who has given which orders to the nodes.
+    """Show the audit log of admin requests.
 
-    Each node keeps the last 1000 that it has carried out, and until it stops those that it has refused.
+    Each node stores the last 1000 requests that it executed. Rejected requests are kept only until the node stops.
     """
     answers = ask_all(settings.apis(settings.config()).values(), lambda api: api.order("audit", {}))
     failed = {node: answer for node, answer in answers.items() if isinstance(answer, NodeError)}
@@ -145,7 +145,10 @@ def audit(settings: Settings) -> None:
 
 
 def _tell_clients(file: Path, node: str) -> None:
-    """Clients that run hear it from the nodes. Those that start later must know it before they dial."""
+    """Add a node to the revocation file.
+
+    Running clients learn of the revocation from the nodes, but new clients must know it before they connect.
+    """
     try:
         with file.open("a", encoding="ascii") as lines:
             lines.write(f"{node}\n")
@@ -156,7 +159,7 @@ def _tell_clients(file: Path, node: str) -> None:
 
 
 def _order(apis: list[NodeApi], order: dict[str, Any]) -> Any:
-    """Whoever leads takes the order. (A change that was decided, and is ordered again, changes nothing.)"""
+    """Try each node until one accepts the request. Retries are safe because user changes are idempotent."""
     deadline = time.monotonic() + WAIT_S
     while True:
         refusals = []
@@ -164,7 +167,7 @@ def _order(apis: list[NodeApi], order: dict[str, Any]) -> Any:
             try:
                 return api.order("users", order)
             except NodeError as error:
-                if isinstance(error, NodeRefused) and error.code < 409:  # it will say the same again
+                if isinstance(error, NodeRefused) and error.code < 409:  # The error is permanent.
                     fail(str(error))
                 refusals.append(f"node {api.node}: {error}")
         if time.monotonic() >= deadline:

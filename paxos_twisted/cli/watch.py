@@ -1,4 +1,4 @@
-"""Watching: the stories of all nodes as one, in the order of time, a colour for each node."""
+"""Merge, filter and print the live message traces of all nodes."""
 
 import re
 import time
@@ -19,42 +19,41 @@ from paxos_twisted.observability.trace_types import DECIDED, FAULT, Line, Story
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 LOOK_S: Final = 0.2
-"""Between two questions to each node."""
 
 LOST: Final = "lost"
-"""A node keeps as many lines as anybody can read."""
+"""The kind of line that reports an overflow of a node's trace buffer."""
 
 SILENT_S: Final = 1.0
-"""After which a node that did not answer is asked again."""
+"""Delay before polling an unreachable node again."""
 
 WHO_WIDTH: Final = len("3 → all")
 TEXT_WIDTH_MIN: Final = 30
 
 SLOTS_KEPT: Final = 10_000
-"""Slots that are known to be of the client who is watched. The oldest are forgotten."""
+"""Maximum number of slots tracked for the client filter. The oldest are evicted first."""
 
 COLOURS: Final = ("cyan", "yellow", "magenta", "green", "blue", "red", "bright_cyan", "bright_yellow", "bright_magenta")
 
 
 class Stories:
-    """Asks all nodes again and again, and puts what they tell in order, by our clock."""
+    """Poller that merges the traces of all nodes in chronological order on the local clock."""
 
     def __init__(self, apis: Mapping[NodeId, NodeApi]) -> None:
         self._apis = apis
         self._told: dict[NodeId, Story] = {}
-        """The last answer of each node that answers."""
+        """The last response from each reachable node."""
         self._ahead_ns: dict[NodeId, int] = {}
-        """What its clock shows more than ours."""
+        """Each node's time minus local time."""
         self._silent: dict[NodeId, float] = {}
-        """Nodes that do not answer, and when to ask them again."""
+        """The monotonic time at which to retry each unreachable node."""
         self._waiting: list[Line] = []
         self._has_begun = False
 
     def look(self) -> list[Line]:
-        """What is new. A line waits until all nodes have told what was before it.
+        """Return new lines, holding each back until all reachable nodes have reported up to its timestamp.
 
         Raises:
-            NodeError: no node answers, and none ever did.
+            NodeError: No node has ever responded.
         """
         now = time.monotonic()
         asked = [api for node, api in self._apis.items() if self._silent.get(node, 0) <= now]
@@ -86,7 +85,7 @@ class Stories:
 
     def _ask(self, api: NodeApi) -> Story:
         node = api.node
-        if node not in self._told:  # it may be another machine now
+        if node not in self._told:  # Measure again after an outage, because the node may have changed hosts.
             clock = compare_clocks(api, date_ns(0))
             is_ours = abs(clock.offset_ns) <= clock.uncertainty_ns
             self._ahead_ns[node] = 0 if is_ours else clock.offset_ns
@@ -94,22 +93,22 @@ class Stories:
 
 
 class Wanted(NamedTuple):
-    """Which lines somebody wants to see. Empty: all."""
+    """Criteria for the trace lines to display. An empty field matches every line."""
 
     kinds: Collection[str] = ()
-    """In lower case."""
+    """Lowercase message and event names."""
     nodes: frozenset[int] = frozenset()
     slot: str = ""
-    """A number, or replica.number with EPaxos."""
+    """A slot number, or "replica.number" for an EPaxos instance."""
     client: str = ""
-    """How its id begins."""
+    """A client ID prefix."""
 
 
 ALL: Final = Wanted()
 
 
 def wanted_options(function: Function) -> Function:
-    """Add the options that `wanted` reads to a command."""
+    """Add the options that `parse_filter` consumes to a command."""
     for option in (
         click.option("--client", default="", help="Only commands of this client: the first digits of its id."),
         click.option("--slot", default="", help="Only this slot. With EPaxos: an instance, such as 0.4."),
@@ -123,10 +122,10 @@ def wanted_options(function: Function) -> Function:
 
 
 def wanted(only: str, node: str, slot: str, client: str) -> Wanted:
-    """What somebody has asked for.
+    """Build a trace filter from command-line option values.
 
     Raises:
-        click.UsageError: nothing is called that.
+        click.UsageError: A value is invalid.
     """
     kinds = frozenset(only.lower().replace(",", " ").split())
     if kinds:
@@ -145,7 +144,7 @@ def wanted(only: str, node: str, slot: str, client: str) -> Wanted:
 
 
 class Screen:
-    """Prints lines: each decision once, with colours where there are any, as wide as the terminal. Or as JSON."""
+    """Printer of filtered trace lines, as JSON or as wrapped text colored by node."""
 
     def __init__(
         self,
@@ -163,10 +162,10 @@ class Screen:
         self._wanted = wanted
         self._decided = -1
         self._slots: dict[tuple[int, int], None] = {}
-        """(replica, slot) of the commands of the client who is watched."""
+        """The (replica, slot) pairs that hold commands of the filtered client, in insertion order."""
 
     def show(self, lines: Iterable[Line]) -> None:
-        """Print those that are wanted."""
+        """Print the lines that match the filter."""
         for line in self.chosen(lines):
             if self._is_json:
                 self._console.file.write(msgspec.json.encode(line).decode() + "\n")
@@ -175,9 +174,9 @@ class Screen:
         self._console.file.flush()
 
     def chosen(self, lines: Iterable[Line]) -> Iterator[Line]:
-        """Those that are wanted."""
+        """Yield the lines that match the filter, omitting duplicate decisions."""
         for line in lines:
-            if line.kind == DECIDED:  # every node tells it; the first one counts
+            if line.kind == DECIDED:  # Every node reports each decision; keep only the first report.
                 last = line.slot + line.count - 1
                 if last <= self._decided:
                     continue
@@ -223,10 +222,10 @@ class Screen:
 
 
 def watch(apis: Mapping[NodeId, NodeApi], screen: Screen) -> None:
-    """Show what happens, until ctrl-C.
+    """Print the merged trace until interrupted.
 
     Raises:
-        NodeError: no node can be watched.
+        NodeError: No node is reachable at the start.
     """
     stories = Stories(apis)
     screen.show(stories.look())

@@ -1,4 +1,4 @@
-"""Where somebody listens: one type, one way to read it and one way to find it, for nodes, clients and tools."""
+"""Parsing and resolution of the network addresses used by nodes, clients and tools."""
 
 import ipaddress
 import re
@@ -15,10 +15,10 @@ _LABEL = re.compile(r"(?!-)[A-Za-z0-9_-]{1,63}(?<!-)")
 
 
 class Address(NamedTuple):
-    """Where a port listens."""
+    """A TCP endpoint."""
 
     host: str
-    """A name or an IP address (IPv6 without brackets)."""
+    """Host name or IP address. IPv6 addresses have no brackets."""
     port: int
 
     def __str__(self) -> str:
@@ -26,26 +26,26 @@ class Address(NamedTuple):
 
     @property
     def is_numeric(self) -> bool:
-        """Whether it needs no name server."""
+        """Whether the host is an IP address and so needs no DNS lookup."""
         return _is_ip(self.host, 4) or _is_ip(self.host, 6)
 
     @property
     def is_wildcard(self) -> bool:
-        """Whether it means "every address of this machine": good to listen on, no place to connect to."""
+        """Whether this is a wildcard address, which is valid for listening but not for connecting."""
         return self.place[0] in ("0.0.0.0", "::")
 
     @property
     def place(self) -> tuple[str, int]:
-        """Equal for two spellings of one place."""
+        """The `(host, port)` pair in a form that compares equal across spellings."""
         host = "127.0.0.1" if self.host.lower() == "localhost" else self.host.lower()
         return (ipaddress.ip_address(host).compressed if self.is_numeric else host, self.port)
 
 
 def parse_address(value: object) -> Address:
-    """Read host:port; an IPv6 address stands in brackets.
+    """Parse `host:port` or `[ipv6-address]:port`.
 
     Raises:
-        ValueError: with the sentence for people.
+        ValueError: The value is malformed. The message is suitable for end users.
     """
     if not isinstance(value, str):
         raise ValueError(f"{shown(value)} is not an address; write host:port")
@@ -72,7 +72,7 @@ def parse_address(value: object) -> Address:
 
 
 def _is_host(host: str) -> bool:
-    if re.fullmatch(r"[0-9.]+", host):  # digits and dots are an IPv4 address or nothing
+    if re.fullmatch(r"[0-9.]+", host):  # Only an IPv4 address may consist of digits and dots.
         return _is_ip(host, 4)
     return len(host) <= 253 and all(_LABEL.fullmatch(label) for label in host.split("."))
 
@@ -86,32 +86,33 @@ def _is_ip(host: str, version: int) -> bool:
 
 
 REFUSED: Final = "connection refused"
-"""What is said of a machine on which nobody listens at a port."""
+"""Error text for a port that has no listener."""
 
 
 class Unresolved(OSError):
-    """Nobody knows, or says in time, which machine a name means. The text is for people."""
+    """A host name could not be resolved, or the lookup timed out."""
 
 
 Found = list[str] | Unresolved
-"""The IP addresses of a name, of both families, the best one first; or why there are none."""
+"""IPv4 and IPv6 addresses in order of preference, or the error that ended the lookup."""
 
 KNOWN_S: Final = 5.0
-"""So long an answer counts: a name server that is slower than somebody's patience is asked once, and not for ever."""
+"""Lifetime of a cached lookup. Caching lets a retry succeed when DNS is slower than the caller's timeout."""
 
 KNOWN_MAX: Final = 1000
-"""Names that are remembered. Then all are forgotten."""
+"""Maximum number of cached names. The cache is cleared when it is full."""
 
 _known: Final[dict[str, tuple[float, list[str]]]] = {}
-"""When it was told, and what."""
+"""Mapping of host name to `(monotonic time of the lookup, IP addresses)`."""
 _waiting: Final[dict[str, list[Callable[[Found], object]]]] = {}
 _lock: Final = Lock()
 
 
 def look_up(host: str, tell: Callable[[Found], object]) -> None:
-    """Find out what a name means, and tell it in a thread: a name server may take half a minute to say nothing.
+    """Resolve `host` without blocking and pass the result to `callback`.
 
-    Whoever asks for the same name meanwhile waits for the same answer; whoever asks soon after gets it at once.
+    Concurrent lookups of the same name share one query. The callback runs immediately on a cache hit, and otherwise in
+    a background thread.
     """
     with _lock:
         told_at, known = _known.get(host, (0.0, []))
@@ -123,9 +124,9 @@ def look_up(host: str, tell: Callable[[Found], object]) -> None:
         tell(known)
     elif not is_asked:
         try:
-            # A daemon: a process that ends does not wait for a name server.
+            # Use a daemon thread so that a slow lookup cannot delay process exit.
             Thread(target=_look_up, args=(host,), name=f"look up {host}", daemon=True).start()
-        except RuntimeError as error:  # this process may have no more threads
+        except RuntimeError as error:  # The process has reached its thread limit.
             _tell(host, Unresolved(f"{host} cannot be resolved: {error}"))
 
 
@@ -151,10 +152,10 @@ def _tell(host: str, found: Found) -> None:
 
 
 def resolve(host: str, timeout_s: float) -> list[str]:
-    """The IP addresses of a name. For programs that may wait.
+    """Return the IP addresses of `host`, blocking for at most `timeout_s`.
 
     Raises:
-        Unresolved: there are none, or nobody has told them in time.
+        NameResolutionError: The lookup failed or timed out.
     """
     answer: SimpleQueue[Found] = SimpleQueue()
     look_up(host, answer.put)
@@ -168,10 +169,10 @@ def resolve(host: str, timeout_s: float) -> list[str]:
 
 
 def connect(address: Address, timeout_s: float) -> socket.socket:
-    """Connect to one of a name's addresses, trying them in turn. For programs that may wait.
+    """Open a blocking connection, trying each IP address of the host in turn.
 
     Raises:
-        OSError: none of them took the connection in time.
+        OSError: No address accepted the connection within `timeout_s`.
     """
     until = monotonic() + timeout_s
     hosts = resolve(address.host, timeout_s)

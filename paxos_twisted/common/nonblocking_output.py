@@ -1,7 +1,8 @@
-"""Lines on their way to somebody who may not read them: a terminal after ctrl-S, a full pipe, a disk that hangs.
+"""Non-blocking line output for destinations that can stall, such as a paused terminal or a full pipe.
 
-Whoever writes a line hands it over and goes on; a thread of its own waits for the reader. What waits is bounded: then
-the first lines stay (how the trouble began) and the last ones (how it ends), and between them stands how many are lost.
+Callers enqueue lines and a background thread writes them. When the bounded buffer overflows, the oldest and newest
+lines are kept, since they show how an incident began and ended. A notice between them gives the number of dropped
+lines.
 """
 
 import atexit
@@ -16,47 +17,47 @@ from typing import Final
 from paxos_twisted.common.limits import OUTPUT_BYTES_MAX, OUTPUT_LAST_LINES
 
 FINISH_S: Final = 1.0
-"""A process that ends waits so long for the reader of its last lines."""
+"""Maximum time that an exiting process waits for buffered lines to be written."""
 
 
 class Output:
-    """Takes lines from any thread, and never blocks or raises.
+    """Thread-safe line writer that drops lines instead of blocking or raising.
 
     Args:
-        write: writes all of some bytes, however long that takes. Called in the output's own thread.
-        lost: the line that says how many lines are missing in its place.
-        bytes_max: what may wait, beside the last lines.
+        write: Writes all the given bytes. It runs in the background thread and may block.
+        format_drop_notice: Returns the line that replaces a given number of dropped lines.
+        bytes_max: Buffer size, not counting the last `OUTPUT_TAIL_LINES` lines.
     """
 
     def __init__(
         self, write: Callable[[bytes], object], lost: Callable[[int], str], bytes_max: int = OUTPUT_BYTES_MAX
     ) -> None:
         self.dropped = 0
-        """Lines that nobody will read."""
+        """Number of lines lost to overflow or write errors."""
         self._write = write
         self._lost = lost
         self._bytes_max = bytes_max
         self._first: list[bytes] = []
         self._first_bytes = 0
-        self._last: deque[bytes] = deque()  # what came when `_first` was full
+        self._last: deque[bytes] = deque()  # Lines that arrived while `_head` was full.
         self._lost_before_first = 0
         self._lost_before_last = 0
         self._is_writing = False
         self._finished_by: float | None = None
         self._thread: Thread | None = None
         self._changed = Condition()
-        # twistd writes its first lines before it becomes a daemon, which has no threads yet.
+        # twistd logs before it daemonizes, and the writer thread does not survive the fork.
         os.register_at_fork(
             before=self._changed.acquire, after_in_parent=self._changed.release, after_in_child=self._after_fork
         )
         _outputs.append(self)
 
     def write(self, text: str) -> None:
-        """Hand over a line."""
+        """Enqueue a line of text."""
         self.write_bytes(text.encode(errors="backslashreplace"))
 
     def write_bytes(self, line: bytes) -> None:
-        """Hand over a line, or several that count as one."""
+        """Enqueue encoded output, which counts as one line even if it contains several."""
         with self._changed:
             if not self._last and self._first_bytes < self._bytes_max:
                 self._first.append(line)
@@ -75,7 +76,7 @@ class Output:
                 self._wait(self._finished_by)
 
     def finish(self) -> None:
-        """The process is about to end: wait for what was written, and from now on for every line, FINISH_S in all."""
+        """Flush before exit and make later writes synchronous, waiting at most `FLUSH_TIMEOUT_S` in total."""
         with self._changed:
             if self._finished_by is None:
                 self._finished_by = monotonic() + FINISH_S
@@ -100,14 +101,14 @@ class Output:
                 if missing:
                     lines.insert(0, self._lost(missing).encode())
                 self._write(b"".join(lines))
-            except Exception:  # the disk is full, the reader has closed the pipe: the next lines may fare better
+            except Exception:  # A full disk or closed pipe must not end the thread; later writes may succeed.
                 with self._changed:
                     failed = len(lines) - bool(missing)
                     self.dropped += failed
                     self._lost_before_first += missing + failed
 
     def _after_fork(self) -> None:
-        """In the child. What waited is left to the parent, which has the thread."""
+        """Reset the state in a forked child. The parent's thread writes the buffered lines."""
         self._changed = Condition()
         self._thread = None
         self._is_writing = False
@@ -120,35 +121,35 @@ _outputs: list[Output] = []
 
 
 def dropped_lines() -> int:
-    """How many lines of this process nobody will read."""
+    """Return the number of lines dropped by all writers in this process."""
     return sum(output.dropped for output in _outputs)
 
 
 @atexit.register
 def finish() -> None:
-    """Let the last lines of this process out: to be called before it ends in a way that Python does not notice."""
+    """Flush all writers. Call this before exiting in a way that skips `atexit` handlers."""
     for output in _outputs:
         output.finish()
 
 
 class FileNumber:
-    """Writes to an open file, pipe or terminal by its number, as no buffer of Python's may hold lines at the end."""
+    """Unbuffered writer for a file descriptor, so that no output is left in Python's buffers at exit."""
 
     def __init__(self, number: int) -> None:
         self._number = number
-        self._is_torn = False  # a part of the last line was written, and the rest could not be
+        self._is_torn = False  # The last line was only partially written.
 
     def write(self, data: bytes) -> None:
-        """Write all of it.
+        """Write all of `data`, blocking if necessary.
 
         Raises:
-            OSError: a part of it, or nothing, was written.
+            OSError: The write failed, possibly after writing part of the data.
         """
         left = memoryview(b"\n" + data if self._is_torn else data)
         while left:
             try:
                 count = os.write(self._number, left)
-            except BlockingIOError:  # a terminal is shared, and another program has made it so
+            except BlockingIOError:  # Another process has set a shared terminal to non-blocking mode.
                 select.select([], [self._number], [])
                 continue
             self._is_torn = left[count - 1] != ord("\n")

@@ -1,4 +1,4 @@
-"""What people write in configuration files and on command lines: durations with a unit, words that are nearly right."""
+"""Duration parsing and spelling suggestions for configuration files and command lines."""
 
 import re
 from collections.abc import Iterable
@@ -8,26 +8,26 @@ from typing import Final, NewType
 from paxos_twisted.common.sanitize import shown
 
 Duration = NewType("Duration", int)
-"""Whole milliseconds, written with a unit: 800ms, 2s, 1.5s, 1m."""
+"""A duration in whole milliseconds, written with a unit: 800ms, 2s, 1.5s, 1m."""
 
 DURATION_MS_MAX: Final = 3_600_000
-"""An hour: longer ones are mistakes in this system."""
+"""Default upper bound on a duration. A value above one hour is almost certainly a mistake."""
 
 _DURATION = re.compile(r"([0-9]{1,9})(?:\.([0-9]{1,3}))?[ ]?(ms|s|m)")
 _UNIT_MS: Final = {"ms": 1, "s": 1000, "m": 60_000}
 
 
 def did_you_mean(word: str, words: Iterable[str]) -> str:
-    """`; did you mean "x"?` when one of `words` is close to `word`, otherwise nothing."""
+    """Return an error message suffix that suggests the closest candidate, or "" if none is close."""
     close = get_close_matches(word[:100], list(words), n=1, cutoff=0.6)
     return f"; did you mean {shown(close[0])}?" if close else ""
 
 
 def parse_duration(value: object, most_ms: int = DURATION_MS_MAX) -> Duration:
-    """Read a duration of `most_ms` at most.
+    """Parse a duration such as "250ms".
 
     Raises:
-        ValueError: with the sentence for people.
+        ValueError: The value is malformed or exceeds `max_ms`. The message is suitable for end users.
     """
     if isinstance(value, (int, float)) and not isinstance(value, bool):
         raise ValueError(f'"{value}" has no unit; write {value}ms, {value}s or {value}m')
@@ -44,7 +44,7 @@ def parse_duration(value: object, most_ms: int = DURATION_MS_MAX) -> Duration:
 
 
 def format_duration(duration: Duration) -> str:
-    """The shortest way to write a duration that `parse_duration` reads back."""
+    """Format a duration in the largest unit that divides it evenly."""
     for unit in ("m", "s"):
         if duration and duration % _UNIT_MS[unit] == 0:
             return f"{duration // _UNIT_MS[unit]}{unit}"

@@ -1,4 +1,4 @@
-"""What a node needs of the process that it runs in: files enough, calm garbage collection, an end."""
+"""Process-level setup for a node: file descriptor limits, garbage collection and fatal exit."""
 
 import gc
 import os
@@ -10,17 +10,17 @@ from paxos_twisted.common.nonblocking_output import finish
 from paxos_twisted.common.portability import FD_SETSIZE, USES_SELECT
 
 EXIT_FAILED: Final = 70
-"""Exit code of a node that found itself wrong, or its disk. (EX_SOFTWARE of sysexits.h)"""
+"""Exit code after an internal error or a disk failure (EX_SOFTWARE in sysexits.h)."""
 
 LEAVE_S: Final = 10.0
-"""A process that has to end ends by then, whatever hangs."""
+"""Time after which a failing process exits even if the reactor has not shut down."""
 
 GC_THRESHOLD: Final = 50_000
-"""Objects made between two collections. The hot path makes none that hang together in circles."""
+"""Allocations between garbage collections. It can be high because the hot path creates no cycles."""
 
 
 def allow_files(wanted: int) -> int:
-    """Let this process open so many files, or as many as it may. Returns how many."""
+    """Try to raise the file descriptor limit to `target`, and return the effective limit."""
     if USES_SELECT:
         return min(_raise_file_limit(FD_SETSIZE), FD_SETSIZE)
     return _raise_file_limit(wanted)
@@ -39,14 +39,14 @@ def _raise_file_limit(wanted: int) -> int:
 
 
 def tune_garbage_collection() -> None:
-    """Collect rarely, and never look again at what is there now: most of it stays for ever."""
+    """Make garbage collection infrequent and exempt the long-lived objects created during startup."""
     gc.collect()
     gc.freeze()
     gc.set_threshold(GC_THRESHOLD, 20, 50)
 
 
 def end_process(reactor: Any) -> None:
-    """Stop the reactor and end this process with EXIT_FAILED. (twistd by itself would exit with 0.)"""
+    """Stop the reactor and exit with `EXIT_FAILED`. twistd would otherwise exit with 0."""
     reactor.addSystemEventTrigger("after", "shutdown", _leave)
     reactor.callLater(LEAVE_S, _leave)
     if reactor.running:

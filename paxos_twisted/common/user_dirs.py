@@ -1,4 +1,4 @@
-"""Where programs keep small things for their user from one run to the next. Nobody else can write there."""
+"""Private per-user directory for state that persists between program runs."""
 
 import os
 from pathlib import Path
@@ -12,7 +12,7 @@ def own_folder() -> Path:
     It is under $XDG_STATE_HOME if that is set, and otherwise in the platform's standard location.
 
     Raises:
-        OSError: it cannot be made, or others may write there.
+        OSError: The directory cannot be created, or is writable by other users.
     """
     try:
         folder = user_state_path("paxos-twisted").expanduser()

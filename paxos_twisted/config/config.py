@@ -1,7 +1,6 @@
-"""The configuration of a cluster, checked: what must be equal on all nodes, and what belongs to one node.
+"""The validated cluster configuration: cluster-wide settings and per-node settings.
 
-`load` reads cluster.yml; `paxos_twisted.config.schema` knows its shape, `docs/configuration.md` explains every
-key.
+`load` reads cluster.yml, whose keys are declared in `paxos_twisted.config.schema`.
 """
 
 import hashlib
@@ -36,7 +35,7 @@ ENGINE_SETTINGS: Final[dict[str, type[Settings]]] = {
 
 
 class ConfigError(Exception):
-    """The configuration cannot be used. `problems` holds one sentence for each thing that is wrong."""
+    """The configuration is invalid. `problems` has one message per error."""
 
     def __init__(self, problems: Iterable[str]) -> None:
         self.problems = tuple(problems)
@@ -44,9 +43,9 @@ class ConfigError(Exception):
 
 
 class Shared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What must be equal on all nodes. Nodes that differ in it refuse each other.
+    """Settings that must be identical on all nodes. Peers with different settings reject each other.
 
-    What has a default here came later: a cluster that does not use it keeps its digest.
+    Give new fields a default. Defaults are omitted from the digest, so existing clusters keep theirs.
     """
 
     cluster: str
@@ -54,31 +53,34 @@ class Shared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     application: str
     settings: Settings
     snapshot_every: int
-    """Slots between two snapshots."""
+    """The number of slots between snapshots."""
     session_expiry: int
-    """Slots of silence after which a session goes."""
+    """The number of slots after which an idle session expires."""
     state_mib: int
-    """What the application's state may count for."""
+    """The size limit for the application state."""
     members: tuple[tuple[NodeId, str], ...]
-    """Every replica and its address as written in the file, by id."""
+    """The ID and configured address of every replica, sorted by ID."""
     reads_take_slots: bool = False
-    """Reads are commands like others, as the lab counts them. EPaxos knows no other way."""
+    """Whether reads go through the log instead of using ReadIndex. Always true with EPaxos."""
 
     def digest(self) -> str:
-        """32 hexadecimal digits that are equal exactly when everything in here is, for the handshake of peers."""
+        """Return a hash of these settings as 32 hex digits, which peers compare in the handshake."""
         everything = msgspec.to_builtins(self)
-        del everything["settings"]["limits"]  # the same in all nodes of one version
+        del everything["settings"]["limits"]  # Limits are fixed for each release.
         text = msgspec.json.encode(everything, order="sorted")
         return hashlib.sha256(b"paxos-twisted settings 1\n" + text).hexdigest()[:32]
 
     def digest_without_members(self) -> str:
-        """What a new node has to agree with: its file names other nodes than the cluster has."""
+        """Return the digest that a joining node must match, since its configured membership differs."""
         return msgspec.structs.replace(self, members=()).digest()
 
     @property
     def terms(self) -> dict[str, str]:
-        """What must be as it was when the log began. With other members two quorums need not meet; with another expiry
-        or quota replicas that apply old slots again would refuse what others have executed. [rules 32-36]"""
+        """The settings that must not change during the lifetime of a log.
+
+        With different members, two quorums might not intersect. With a different session TTL or quota, a replica that
+        replays old slots could reject commands that others executed. [rules 32-36]
+        """
         terms = {
             "engine": self.engine,
             "application": self.application,
@@ -91,67 +93,65 @@ class Shared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Node(msgspec.Struct, frozen=True, kw_only=True):
-    """What belongs to one node."""
+    """The settings of one node."""
 
     id: NodeId
     address: Address
-    """Where peers and clients connect to."""
+    """The address advertised to peers and clients."""
     listen: Address
-    """Where the node listens: `address`, unless --listen says otherwise."""
+    """The bind address, which is `address` unless overridden by --listen."""
     http: Address | None
-    """Where it answers HTTP; None: nowhere."""
+    """The advertised HTTP address, or None if HTTP is disabled."""
     http_listen: Address | None = None
-    """Where it listens for HTTP instead, if --http names all interfaces. Others still use `http`."""
+    """The HTTP bind address, if --http specifies a wildcard. `http` is still the advertised address."""
     data_dir: Path
-    """Absolute."""
+    """The absolute path of the data directory."""
 
 
 class Config(msgspec.Struct, frozen=True, kw_only=True):
-    """A configuration that may be used."""
+    """A validated cluster configuration."""
 
     path: Path
     profile: str
     shared: Shared
     nodes: tuple[Node, ...]
-    """By id."""
+    """The nodes, sorted by ID."""
     is_encrypted: bool = True
-    """Connections are, and everybody proves who he is."""
+    """Whether connections are encrypted and authenticated."""
     has_open_pages: bool = False
-    """Those that only show something answer everybody nevertheless."""
-    bench_metrics_port: int | None = None
-    """The port on which benchmark clients export metrics. Nodes ignore it."""
+    """Whether read-only HTTP endpoints are accessible without authentication."""
     warnings: tuple[str, ...] = ()
-    """What works but is probably not meant so."""
+    """Messages about settings that are valid but probably unintended."""
 
     def effective(self, node_id: int | None = None) -> str:
-        """The configuration as YAML with every default written out, see `effective`."""
+        """Render the configuration as YAML, including all defaults."""
         return effective(self, node_id)
 
     @property
     def certs(self) -> Path:
-        """The folder of certificates, see `paxos_twisted.security.identity`."""
+        """The certificate directory; see `paxos_twisted.security.identity`."""
         return Path(os.path.abspath(self.path)).parent / FOLDER
 
     @property
     def settings(self) -> Settings:
-        """What the engine is told."""
+        """The consensus engine's settings."""
         return self.shared.settings
 
     @property
     def members(self) -> tuple[NodeId, ...]:
-        """The ids of all nodes, ascending."""
+        """The IDs of all nodes, in ascending order."""
         return tuple(node.id for node in self.nodes)
 
     @property
     def addresses(self) -> dict[NodeId, str]:
-        """host:port of every node, for redirects and peer links."""
+        """Each node's host:port, for redirects and peer connections."""
         return {node.id: str(node.address) for node in self.nodes}
 
     def node(self, node_id: int) -> Node:
-        """The node with this id.
+        """Return the settings of one node.
 
         Raises:
-            ConfigError: there is none.
+            ConfigError: The node is not in the configuration.
         """
         for node in self.nodes:
             if node.id == node_id:
@@ -167,10 +167,10 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         listen: Address | None = None,
         http: Address | None = None,
     ) -> "Config":
-        """The same configuration with other values for one node, as given on its command line.
+        """Return a copy with one node's command-line overrides applied.
 
         Raises:
-            ConfigError: there is no such node.
+            ConfigError: The node is not in the configuration.
         """
         old = self.node(node_id)
         is_everywhere = http is not None and http.is_wildcard and old.http is not None
@@ -186,15 +186,16 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def seats(self) -> tuple[Seat, ...]:
-        """Where the nodes are. A configuration does not know their data directories."""
+        """The configured members. Their storage IDs are empty because the file does not record them."""
         return tuple(Seat(node.id, str(node.address), str(node.http or ""), "") for node in self.nodes)
 
     def seats_of(self, node_id: int, standing: Standing, noted: Sequence[Seat] = ()) -> tuple[Seat, ...]:
-        """The members that a node goes by. `standing`: of its data directory. Empty: an address is unknown.
+        """Return the membership that a node should use, or () if a member's address is unknown.
 
-        Until the first seal these are the founders, at their `noted` addresses: the file may be ahead of a change. But
-        if it moves so many that the rest could not decide the change, those that move go by the file. If it moves
-        exactly half of them, all do.
+        After the first reconfiguration, the node's `metadata` is authoritative. Until then, the initial members keep
+        their cached addresses, because the file may describe a change that is not decided yet. If the file moves a
+        majority, the rest could not decide that change, so the moved nodes follow the file. If it moves exactly half of
+        the nodes, all nodes follow the file.
         """
         if standing.seats or not standing.has_taken_part:
             return standing.seats or self.seats
@@ -207,8 +208,10 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         return tuple(known[node] for node in ids) if len(known) == len(ids) else ()
 
     def with_seats(self, node_id: int, seats: Sequence[Seat]) -> "Config":
-        """The same configuration with other members, as the cluster has decided. What only node `node_id` needs to know
-        of itself stays. If it is none of them, nothing changes."""
+        """Return a copy with the given membership, keeping the local settings of node `node_id`.
+
+        If that node is not a member, the configuration is returned unchanged.
+        """
         if all(seat.node != node_id for seat in seats):
             return self
         own = self.node(node_id)
@@ -227,22 +230,23 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def check_node(self, node_id: int) -> None:
-        """Check what only the machine of this node can know: its directories.
+        """Check that a node's data directory is usable. This must run on the node's host.
 
         Raises:
-            ConfigError: there is no such node, or its data directory cannot be made or used.
+            ConfigError: The node is unknown, or its data directory cannot be created or accessed.
         """
         node = self.node(node_id)
         index = self.nodes.index(node)
         where = f"{self.path}: data_dir of node {node_id} (nodes[{index}])"
         folder = node.data_dir
-        if os.path.lexists(folder):  # unlike Path.exists it never raises
+        if os.path.lexists(folder):  # Unlike Path.exists, this never raises.
             if not os.path.isdir(folder):
                 raise ConfigError([f"{where}: {folder} is not a directory"])
             if not os.access(folder, os.R_OK | os.W_OK | os.X_OK):
                 raise ConfigError([f"{where}: directory {folder} cannot be read and written by this user"])
             return
-        above = next(path for path in folder.parents if os.path.lexists(path))  # the first start makes what is missing
+        # Initialization creates missing directories.
+        above = next(path for path in folder.parents if os.path.lexists(path))
         missing = folder.relative_to(above)
         if not os.path.isdir(above):
             raise ConfigError([f"{where}: {missing} cannot be created in {above}, which is not a directory"])
@@ -251,10 +255,10 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def load(path: str | os.PathLike[str]) -> Config:
-    """Read and check a cluster configuration, the same way on every machine (see `Config.check_node` for the rest).
+    """Read and validate a configuration file. Host-specific checks are in `Config.check_node`.
 
     Raises:
-        ConfigError: with all problems that were found.
+        ConfigError: The file is unreadable or invalid. All errors are reported together.
     """
     name = os.fspath(path)
     try:
@@ -262,7 +266,7 @@ def load(path: str | os.PathLike[str]) -> Config:
             data = file.read(CONFIG_BYTES_MAX + 1)
     except OSError as error:
         raise ConfigError([f"{name}: cannot be read: {error.strerror or error}"]) from error
-    except ValueError as error:  # a zero byte in the name
+    except ValueError as error:  # The path contains a NUL byte.
         raise ConfigError([f"{name!r}: cannot be read: {error}"]) from error
     if len(data) > CONFIG_BYTES_MAX:
         raise ConfigError([f"{name}: longer than {CONFIG_BYTES_MAX} bytes; this is no cluster configuration"])
@@ -275,10 +279,10 @@ def load(path: str | os.PathLike[str]) -> Config:
 
 
 def parse(text: str, name: str = "cluster.yml") -> Config:
-    """Check a configuration given as text; `name` is the file that it stands for: relative paths start there.
+    """Parse and validate a configuration. Relative paths are resolved against the directory of `name`.
 
     Raises:
-        ConfigError: with all problems that were found.
+        ConfigError: The configuration is invalid. All errors are reported together.
     """
     try:
         value, lines = parse_yaml(text)
@@ -287,7 +291,7 @@ def parse(text: str, name: str = "cluster.yml") -> Config:
     if value is None:
         raise ConfigError([f"{name}: the file is empty; docs/configuration.md shows an example"])
     if not (isinstance(value, dict) and value.keys() & set(ClusterFile.__struct_fields__)):
-        # Perhaps the file with a key: nothing of it may be quoted.
+        # The file could be a private key, so do not quote its contents.
         raise ConfigError([f"{name}: this is no cluster configuration; docs/configuration.md shows an example"])
     report = Report(name, lines)
     file: ClusterFile | None = fit(ClusterFile, value, (), report)
@@ -298,7 +302,7 @@ def parse(text: str, name: str = "cluster.yml") -> Config:
 
 
 def _checked(file: ClusterFile, path: Path, name: str, report: Report) -> Config | None:
-    """The configuration, if its values go together; None after a report."""
+    """Run cross-field validation and build the configuration, or return None if there are errors."""
     settings = _settings(file)
     check(file, settings, path.parent, report)
     if report.errors:
@@ -333,7 +337,7 @@ def _checked(file: ClusterFile, path: Path, name: str, report: Report) -> Config
 
 
 def _settings(file: ClusterFile) -> Settings:
-    """What the engine is told: the keys of its sections, under the same names; a duration is called NAME_ms there."""
+    """Build the engine's settings from the file, with defaults from the profile."""
     told: dict[str, Any] = {"alpha": file.alpha}
     for section in (file.detector, file.timeouts, getattr(file, file.engine.replace("-", "_"))):
         for name, key in keys_of(type(section)).items():

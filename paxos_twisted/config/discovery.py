@@ -1,4 +1,4 @@
-"""The cluster that a program means when nobody names one."""
+"""Discovery of the cluster configuration when no path is specified."""
 
 import os
 import re
@@ -9,20 +9,21 @@ from pathlib import Path
 from typing import Final
 
 CONFIG: Final = "cluster.yml"
-"""What a configuration is called."""
 
 SYSTEM_CONFIG: Final = Path("/etc/paxos-twisted") / CONFIG
 """The configuration that `deploy.yml` installs on client hosts."""
 
 LOCAL_DIRECTORY: Final = "clusters/local"
-"""Where `paxoscluster up` puts its cluster, unless --dir or PAXOS_CLUSTER_DIR says otherwise. A second one, with
-another application or engine, lies beside it."""
+"""The directory that `paxoscluster up` uses unless --dir or PAXOS_CLUSTER_DIR overrides it.
+
+Clusters with another application or engine get sibling directories.
+"""
 
 PROCESSES: Final = "processes.json"
-"""In the folder of such a cluster: the processes that were started for it."""
+"""The file in a local cluster's directory that lists its processes."""
 
 WHERE: Final = f"{CONFIG} in this folder, or that of `paxoscluster up`"
-"""For help texts."""
+"""The description of the default configuration path in help text."""
 
 CONFIG_NOT_FOUND: Final = f"no {CONFIG} found in this directory or its parents"
 """The start of the error message when `find_config` returns None."""
@@ -48,9 +49,10 @@ def find_config(
 
 
 def nearby_config(application: str = "") -> Path | None:
-    """The configuration in the current folder, or else one that `paxoscluster up` has made from here; or the same in
-    the nearest folder above that has one. A client names its `application`, and gets a cluster that runs it, if there
-    is one. Where several could be meant, a line on stderr says which one is."""
+    """Search the working directory and its ancestors for cluster.yml or a `paxoscluster` cluster.
+
+    A cluster that runs `application` is preferred. If the choice is ambiguous, it is reported on stderr.
+    """
     found = _nearest(CONFIG)
     fitting = [path for path in found if application_in(path) == application] if application else found
     if not fitting:
@@ -64,7 +66,7 @@ def nearby_config(application: str = "") -> Path | None:
 
 
 def nearby_directory() -> Path:
-    """The same for `paxoscluster`, which knows only the clusters that it has made."""
+    """Return the directory of the nearest `paxoscluster` cluster, or the default directory."""
     found = _nearest()
     if other := _rival(found):
         print(f"using {found[0].parent}; to select the other cluster, pass --dir {other.parent}", file=sys.stderr)
@@ -72,7 +74,10 @@ def nearby_directory() -> Path:
 
 
 def _nearest(*files: str) -> list[Path]:
-    """The configurations of the nearest folder that has any: `files`, then clusters that run, then the others."""
+    """Return the configurations in the nearest directory that has any.
+
+    Those named in `files` come first, followed by running local clusters and then stopped ones.
+    """
     named = os.environ.get("PAXOS_CLUSTER_DIR")
     for level in range(len(Path.cwd().parts)):
         above = Path(*[".."] * level)
@@ -85,12 +90,12 @@ def _nearest(*files: str) -> list[Path]:
 
 
 def _rival(found: list[Path]) -> Path | None:
-    """The second one, unless only the first one runs."""
+    """Return the second candidate, unless the first is running and the second is not."""
     return found[1] if len(found) > 1 and (_is_up(found[1]) or not _is_up(found[0])) else None
 
 
 def _is_up(config: Path) -> bool:
-    """Whether a process lives that `paxoscluster` has started for this cluster."""
+    """Return whether any process that `paxoscluster` started for this cluster is alive."""
     with suppress(OSError):
         for pid in re.findall(rb'"pid": (\d+)', config.with_name(PROCESSES).read_bytes()):
             import psutil  # noqa: PLC0415 - keeps startup fast when there is no local cluster
@@ -102,12 +107,15 @@ def _is_up(config: Path) -> bool:
 
 
 def _is_meant(path: Path, level: int) -> bool:
-    """Folders above may be open to others: what they have put there is not ours."""
+    """Return whether `path` is a usable file.
+
+    Other users may have write access to ancestor directories, so files there must belong to the current user.
+    """
     return path.is_file() and (not level or path.stat().st_uid == os.getuid())
 
 
 def application_in(path: Path) -> str:
-    """What a cluster runs, by a quick look at its configuration; empty: that is written in another way than ours."""
+    """Extract the application name without parsing the YAML. Return "" if it is not found."""
     found = re.search(
         r"^application: *['\"]?([^'\"\n]+)", path.read_text(encoding="utf-8", errors="replace"), re.MULTILINE
     )

@@ -1,6 +1,6 @@
-"""Options as the systems of our sources spell them: one dash before a whole word, sometimes with "=".
+"""Aliases for the single-dash long options used in the course texts, such as `-loss=0.1`.
 
-They are written anew before click reads the command line, because click would take `-loss` for five short options.
+They are rewritten before parsing, because Click would treat `-loss` as a group of short options.
 """
 
 import re
@@ -11,13 +11,13 @@ _NUMBER = re.compile(r"\d+(\.\d+)?")
 
 
 class Spelling(NamedTuple):
-    """What an option is called here."""
+    """The translation of an alias into a canonical option."""
 
     option: str
-    """Empty: the option says what is the case anyway, and is dropped."""
+    """The canonical option, or "" to drop an alias that selects the default behavior."""
     has_value: bool = True
     unit: str = ""
-    """Added to a value that is a bare number."""
+    """The suffix appended to a bare numeric value."""
 
 
 CLIENT: Final[dict[str, Spelling]] = {
@@ -27,11 +27,11 @@ CLIENT: Final[dict[str, Spelling]] = {
     "-client_n": Spelling("--clients"),
     "-manual": Spelling("", has_value=False),
 }
-"""Those that all client programs know."""
+"""Aliases accepted by all client programs."""
 
 
 def respell(arguments: Sequence[str], spellings: Mapping[str, Spelling]) -> list[str]:
-    """The command line in our own spelling. What stands behind `--` is left alone."""
+    """Replace aliases with canonical options. Arguments after `--` are unchanged."""
     result: list[str] = []
     words = iter(arguments)
     for word in words:
@@ -48,6 +48,6 @@ def respell(arguments: Sequence[str], spellings: Mapping[str, Spelling]) -> list
             continue
         given = value if equals else next(words, None)
         result.append(spelling.option)
-        if given is not None:  # click complains of a missing value better than we could
+        if given is not None:  # Let Click report a missing value.
             result.append(given + spelling.unit if _NUMBER.fullmatch(given) else given)
     return result

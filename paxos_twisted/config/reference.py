@@ -1,6 +1,6 @@
-"""The table of all keys in docs/configuration.md, from their declarations.
+"""Generate the table of configuration keys from the schema.
 
-`python -m paxos_twisted.config.reference docs/configuration.md` writes it anew.
+Run `python -m paxos_twisted.config.reference docs/configuration.md` to update the documentation.
 """
 
 import re
@@ -18,14 +18,14 @@ _TABLE = re.compile(r"^\| key \| default \|.*?\n(?=\n)", re.MULTILINE | re.DOTAL
 
 
 def with_table(page: str) -> str:
-    """The page with today's table."""
+    """Return `document` with its table of keys regenerated."""
     rows = [f"| `{place}` | {_default(place, key)} | {key.sentence} |" for place, key in every_key(ClusterFile)]
     table = "\n".join(["| key | default | meaning |", "| --- | --- | --- |", *rows, ""])
     return _TABLE.sub(lambda _: table, page)
 
 
 def every_key(section: type[msgspec.Struct], above: str = "") -> Iterator[tuple[str, Key]]:
-    """Each key of a section and of those in it: "detector.delay", "nodes[].id"."""
+    """Recursively yield each key's path, such as "nodes[].id", and its declaration."""
     for name, key in keys_of(section).items():
         if isinstance(key.kind, type) and issubclass(key.kind, msgspec.Struct):
             yield from every_key(key.kind, f"{above}{name}.")

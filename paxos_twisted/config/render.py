@@ -1,4 +1,4 @@
-"""Configurations as text: the effective one for people to read, and new ones for clusters on one machine."""
+"""YAML rendering of effective and newly generated configurations."""
 
 from __future__ import annotations
 
@@ -21,12 +21,14 @@ if TYPE_CHECKING:
     from paxos_twisted.config.config import Config
 
 HTTP_PORT_OFFSET = 100
-"""On one machine a node answers HTTP this far above its port."""
+"""The offset from a node's peer port to its HTTP port in generated configurations."""
 
 
 def effective(config: Config, node_id: int | None = None) -> str:
-    """The configuration as YAML with every default written out, as `--check` prints it. `load` reads it back; only
-    --listen has no key and stands in a comment."""
+    """Render the configuration as loadable YAML, including all defaults.
+
+    A --listen override has no configuration key, so it appears as a comment.
+    """
     shared, settings = config.shared, config.settings
     head = [f"# {config.path}: effective configuration" + (f" of node {node_id}" if node_id is not None else "")]
     head += [f"# digest {shared.digest()} (equal on all nodes)"]
@@ -60,7 +62,7 @@ def effective(config: Config, node_id: int | None = None) -> str:
 
 
 def _section(section: type[msgspec.Struct], settings: Settings) -> dict[str, object]:
-    """The keys of a section with the values that the engine is told."""
+    """Return the effective value of each key in a section."""
     return {
         name: format_duration(getattr(settings, f"{name}_ms")) if key.kind is Duration else getattr(settings, name)
         for name, key in keys_of(section).items()
@@ -81,18 +83,23 @@ def make_config(
     nodes: int | None = None,
     more: str = "",
 ) -> str:
-    """Return the text of a configuration of 2f+1 nodes.
-
-    Node i listens on `base_port` + i, answers HTTP on `base_port` + 100 + i and keeps its data in `directory`/i.
+    """Generate the YAML configuration for a cluster of 2f+1 nodes.
 
     Args:
-        hosts: the addresses of the nodes' machines, in turn.
-        nodes: how many, instead of 2f+1: the engine primary-backup can have an even number.
-        ports: the (port, HTTP port) of each node, instead of counting from `base_port`.
-        more: further lines, e.g. "alpha: 8\\n".
+        f: The number of failures to tolerate.
+        base_port: Node i listens on `base_port` + i and serves HTTP on `base_port` + 100 + i.
+        directory: The parent of the data directories, which are named by node ID.
+        cluster: The cluster name.
+        application: The name of a registered application.
+        engine: The consensus engine.
+        profile: The profile that supplies defaults.
+        hosts: Hosts to assign to the nodes in round-robin order.
+        ports: An explicit (peer port, HTTP port) pair for each node, overriding `base_port`.
+        nodes: An explicit node count, overriding `f`. Primary-backup allows even counts.
+        extra_yaml: Additional top-level lines, such as "alpha: 8".
 
     Raises:
-        ValueError: `f` is out of range, or `ports` does not hold one pair for each node.
+        ValueError: The node count is out of range, or `ports` does not have one pair per node.
     """
     count = 2 * f + 1 if nodes is None else nodes
     if not 1 <= count <= NODES_MAX:
@@ -121,7 +128,7 @@ def _node(node_id: int, address: Address, http: Address | None, data_dir: str) -
 
 
 def as_yaml(value: object) -> str:
-    """A value as YAML, on one line."""
+    """Format a value as single-line YAML."""
     if isinstance(value, dict):
         return "{" + ", ".join(f"{name}: {as_yaml(part)}" for name, part in value.items()) + "}"
     if isinstance(value, bool):
@@ -130,7 +137,7 @@ def as_yaml(value: object) -> str:
 
 
 def _text(text: str) -> str:
-    """A text as a YAML value, in quotes unless everybody sees that it is one."""
+    """Format a string as a YAML scalar, quoting it unless it is unambiguous."""
     if re.fullmatch(r"[A-Za-z/][A-Za-z0-9_./-]*|[0-9.]+:[0-9]+|[0-9]+(ms|s|m)", text) and text not in (
         "true",
         "false",

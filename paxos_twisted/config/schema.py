@@ -1,7 +1,6 @@
-"""The shape of cluster.yml: its sections, keys, types and defaults, and how plain values are fitted to it.
+"""The schema of cluster.yml, and conversion of parsed YAML to typed sections.
 
-All that does not fit is reported together, each with file, line and key. What keys mean to each other is checked in
-`paxos_twisted.config.config`.
+All errors are collected, each with its file, line and key. Cross-field checks are in `paxos_twisted.config.validation`.
 """
 
 import re
@@ -33,7 +32,7 @@ _EPAXOS = EPaxosSettings()
 
 
 class DetectorSection(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Who is alive, and who leads."""
+    """Failure detector settings."""
 
     policy: (
         Annotated[
@@ -50,7 +49,7 @@ class DetectorSection(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
 
 
 class TimeoutsSection(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How long the engine waits before it tries again."""
+    """Engine retry and disk timeouts."""
 
     phase1: Annotated[Duration, "A candidate without a majority tries again after this time."] = Duration(
         _DEFAULTS.phase1_ms
@@ -65,7 +64,7 @@ class TimeoutsSection(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
 
 
 class MultiPaxosSection(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What only the engine multipaxos is told, besides `alpha` and the detector's policy."""
+    """Settings specific to the Multi-Paxos engine."""
 
     thrifty: Annotated[
         bool, "Under load, ask only as many nodes as needed, and tell the others up to 100 ms later."
@@ -73,7 +72,7 @@ class MultiPaxosSection(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
 
 
 class EPaxosSection(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What only the engine epaxos is told."""
+    """Settings specific to the EPaxos engine."""
 
     thrifty: Annotated[bool, "Ask only as many replicas as needed, the next ones by id."] = _EPAXOS.thrifty
     answer: Annotated[Duration, "A message that a quorum has not answered is sent again, to all."] = Duration(
@@ -89,7 +88,7 @@ class EPaxosSection(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
 
 
 class PrimaryBackupSection(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What only the engine primary-backup is told."""
+    """Settings specific to the primary-backup engine."""
 
     mode: Annotated[
         Literal["safe", "no-partitions"],
@@ -98,7 +97,7 @@ class PrimaryBackupSection(msgspec.Struct, frozen=True, kw_only=True, forbid_unk
 
 
 class NodeSection(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """One replica."""
+    """An entry in the `nodes` list."""
 
     id: Annotated[int, Meta(ge=1, le=NODE_ID_MAX), f"1 to {NODE_ID_MAX}. A node keeps its id for ever."]
     address: Annotated[Address, "`host:port` for clients and other nodes."]
@@ -109,7 +108,7 @@ class NodeSection(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 
 
 class ClusterFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The whole file. Each key says what it is in a sentence, which `docs/configuration.md` shows."""
+    """The top level of cluster.yml. String annotations become the configuration reference."""
 
     cluster: Annotated[
         str,
@@ -170,7 +169,7 @@ class ClusterFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 
 
 class Profile(msgspec.Struct, frozen=True, kw_only=True):
-    """What a profile says where the file does not (None there)."""
+    """Defaults for the keys that a file leaves unset."""
 
     alpha: int
     policy: str
@@ -184,20 +183,20 @@ PROFILES: Final = {
 
 
 class Key(msgspec.Struct, frozen=True):
-    """What is declared about one key."""
+    """The declaration of one configuration key."""
 
     kind: Any
-    """Its type, without None."""
+    """The key's type, with None removed from a union."""
     bounds: Meta
     sentence: str
-    """What it is, for people; "" for a section."""
+    """The text for the configuration reference, or "" for a section."""
     default: Any
-    """None: as the profile says, or nothing."""
+    """The default value, or None if the key has none or the profile supplies it."""
     is_required: bool
 
 
 def keys_of(section: type[msgspec.Struct]) -> dict[str, Key]:
-    """The keys of a section by name, as declared."""
+    """Return a section's key declarations by name, in declaration order."""
     found = {}
     for field in msgspec.structs.fields(section):
         kind, *notes = _annotated(_without_none(field.type))
@@ -219,7 +218,7 @@ def _without_none(kind: Any) -> Any:
 
 
 class Report:
-    """Everything that is wrong with one file."""
+    """The errors and warnings found in one configuration file."""
 
     def __init__(self, name: str, lines: dict[Place, int]) -> None:
         self.name = name
@@ -229,21 +228,21 @@ class Report:
         self.warnings: list[str] = []
 
     def error(self, place: Place, text: str) -> None:
-        """Note that the value at `place` (or the missing value there) is wrong."""
+        """Record that the value at `key_path` is invalid or missing."""
         self._errors.append(self._entry(place, text))
         self._wrong.add(place)
 
     def is_wrong(self, place: Place) -> bool:
-        """Whether something was said about exactly this value."""
+        """Return whether an error was recorded for exactly this path."""
         return place in self._wrong
 
     def warn(self, place: Place, text: str) -> None:
-        """Note that the value at `place` works but is probably not meant so."""
+        """Record that the value at `key_path` is valid but probably unintended."""
         self.warnings.append(self._entry(place, text)[1])
 
     @property
     def errors(self) -> list[str]:
-        """One sentence each, in the order of the lines."""
+        """The error messages, sorted by line number."""
         return [text for _, text in sorted(self._errors, key=lambda entry: entry[0])]
 
     def _entry(self, place: Place, text: str) -> tuple[int, str]:
@@ -256,7 +255,7 @@ class Report:
 
 
 def spell(place: Place) -> str:
-    """A place as people write it: nodes[1].address."""
+    """Format a key path for display, such as `nodes[1].address`."""
     text = ""
     for step in place:
         if isinstance(step, int):
@@ -268,8 +267,11 @@ def spell(place: Place) -> str:
 
 
 def fit(kind: type[Any], value: Plain, place: Place, report: Report) -> Any:
-    """Fit plain values to a section. Wrong values are reported, and replaced by their default so that the rest can be
-    checked too; None when a value without a default is wrong (a text or list is replaced by an empty one)."""
+    """Convert a parsed mapping to a section, recording errors in `report`.
+
+    So that validation can continue, an invalid value is replaced by its default, or by an empty value if it is a
+    required string or list. Returns None if no such replacement exists.
+    """
     if not isinstance(value, dict):
         report.error(
             place, f"{shown(value)} is not a section with keys" if value is not None else "nothing stands here"
@@ -298,7 +300,7 @@ def fit(kind: type[Any], value: Plain, place: Place, report: Report) -> Any:
 
 
 def _read(key: Key, value: Plain, place: Place, report: Report) -> Any:
-    """The value as the key wants it, or None after a report."""
+    """Convert a value to the key's type, or record an error and return None."""
     if value is None:
         report.error(place, "nothing stands behind this key; write a value or remove the key")
         return None
@@ -323,10 +325,10 @@ def _read(key: Key, value: Plain, place: Place, report: Report) -> Any:
 
 
 def one_of(value: Plain, words: tuple[str, ...]) -> str:
-    """Return `value` when it is one of `words`.
+    """Return `value` if it is one of `choices`.
 
     Raises:
-        ValueError: with the sentence for people.
+        ValueError: It is not. The message suggests a close match or lists the choices.
     """
     if isinstance(value, str) and value in words:
         return value

@@ -1,4 +1,4 @@
-"""What the values of a cluster configuration must be to each other: counts, differences, relations between times."""
+"""Cross-field validation of a cluster configuration."""
 
 import os
 from pathlib import Path
@@ -12,14 +12,14 @@ from paxos_twisted.consensus.epaxos.settings import Settings as EPaxosSettings
 from paxos_twisted.consensus.settings import Settings
 
 TIME_MS_MIN = 20
-"""The engine's clock ticks this often; shorter times would be longer than they say."""
+"""The engine's tick interval, which is the shortest duration it can measure."""
 
 HEARTBEATS_PER_DELAY = 3
-"""A node is suspected only after it has had the time for this many heartbeats: one lost message must not do it."""
+"""Minimum failure detector timeout in heartbeats, so that one lost message causes no suspicion."""
 
 
 def check(file: ClusterFile, settings: Settings, folder: Path, report: Report) -> None:
-    """Report all that does not go together. Relative paths start at `folder`."""
+    """Record inconsistent settings in `report`. Relative paths are resolved against `base_dir`."""
     _check_application(file.application, folder, report)
     _check_times(settings, report)
     least = LIMITS.session_window + settings.alpha
@@ -40,7 +40,7 @@ def check(file: ClusterFile, settings: Settings, folder: Path, report: Report) -
 
 
 def resolved(folder: Path, path: str) -> Path:
-    """`path` as an absolute path; a relative one starts at `folder`."""
+    """Return `path` as an absolute path, resolving it against `base_dir` if it is relative."""
     return Path(os.path.abspath(folder / path))
 
 
@@ -161,7 +161,7 @@ def _check_different(nodes: dict[int, NodeSection], folder: Path, report: Report
             if address.place in places:
                 report.error(("nodes", index, key), f'"{address}" is used by {places[address.place]} too')
             places.setdefault(address.place, f"nodes[{index}].{key}")
-        # The same path on two machines is two directories.
+        # Nodes on different hosts may use the same path.
         place = (node.address.place[0], resolved(folder, node.data_dir))
         if place in folders:
             report.error(("nodes", index, "data_dir"), f"{place[1]} is the directory of nodes[{folders[place]}] too")

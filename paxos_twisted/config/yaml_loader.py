@@ -1,7 +1,7 @@
-"""YAML text to plain values, with the line of each value, and strict where YAML is generous.
+"""A strict YAML parser that records the line number of each value.
 
-Not accepted: two equal keys in one mapping (the parser would take the last one), aliases, tags, several documents.
-`yes`, `on`, `010`, `1:30` and dates are text or decimal numbers, as in YAML 1.2, not booleans, 8, 90 and dates.
+Duplicate keys, aliases, custom tags and multiple documents are rejected. As in YAML 1.2, `yes`, `on`, `1:30` and dates
+are strings, and `010` is decimal.
 """
 
 import re
@@ -11,37 +11,37 @@ import yaml
 
 Key = str | int
 Place = tuple[Key, ...]
-"""The way to a value: ("nodes", 1, "address")."""
+"""The path to a value, such as ("nodes", 1, "address")."""
 
 Plain = None | bool | int | float | str | list["Plain"] | dict[str, "Plain"]
 
 DEPTH_MAX: Final = 16
-"""Levels of nesting; a configuration has three."""
+"""Maximum nesting depth. A valid configuration needs three levels."""
 
 _TAG: Final = "tag:yaml.org,2002:"
 
 
 class YamlError(Exception):
-    """The text is not a YAML document of the kind described above. The error quotes no value: it may be a secret."""
+    """The input is invalid or unsupported YAML. Messages omit values, which may be secret."""
 
     def __init__(self, line: int, text: str) -> None:
         super().__init__(f"line {line}: {text}")
         self.line = line
-        """From 1."""
+        """The 1-based line number."""
         self.text = text
 
 
 class _Loader(yaml.SafeLoader):
-    """Knows null, booleans and numbers, and takes all else for text."""
+    """A loader that resolves only nulls, booleans and numbers. All other scalars are strings."""
 
     def compose_node(self, parent: Any, index: Any) -> Any:
-        if self.check_event(yaml.AliasEvent):  # a few of them can make a huge document, or an endless one
+        if self.check_event(yaml.AliasEvent):  # Aliases allow exponentially large or cyclic documents.
             mark = self.peek_event().start_mark  # type: ignore[no-untyped-call]
             raise yaml.MarkedYAMLError(problem="an alias (*name) is not allowed here", problem_mark=mark)
         return super().compose_node(parent, index)
 
 
-_Loader.yaml_implicit_resolvers = {}  # not those of the base class
+_Loader.yaml_implicit_resolvers = {}  # Discard the inherited YAML 1.1 resolvers.
 for _name, _pattern, _first in (
     ("null", r"~|null|", ["~", "n", ""]),
     ("bool", r"true|false", list("tf")),
@@ -52,10 +52,10 @@ for _name, _pattern, _first in (
 
 
 def parse_yaml(text: str) -> tuple[Plain, dict[Place, int]]:
-    """Return the value of the only document in `text` (None when it is empty), and the line of each value.
+    """Return the value of the single document in `text` (None if empty) and the line of each value.
 
     Raises:
-        YamlError: with the line and, where the parser knows it, the column.
+        YamlError: The document is invalid. The error has the line and, if known, the column.
     """
     lines: dict[Place, int] = {}
     try:
@@ -75,7 +75,8 @@ def parse_yaml(text: str) -> tuple[Plain, dict[Place, int]]:
         raise YamlError(mark.line + 1 if mark else 1, problem + column) from error
     except RecursionError as error:
         raise YamlError(1, f"nested more than {DEPTH_MAX} levels deep") from error
-    except (ValueError, OverflowError) as error:  # PyYAML lets some slip, e.g. for the escape "\UFFFFFFFF"
+    # PyYAML does not wrap some errors, such as for the escape "\UFFFFFFFF".
+    except (ValueError, OverflowError) as error:
         raise YamlError(1, f"something in it is not YAML: {error}") from error
 
 

@@ -1,4 +1,4 @@
-"""When a node that is behind asks whom for decided slots, so that one question at a time is under way."""
+"""Catch-up scheduling: when a lagging node requests decided slots, and from which peer."""
 
 from collections.abc import Collection
 from typing import Annotated
@@ -15,14 +15,14 @@ PATIENCE_GROWTH_MAX = 8
 
 
 class CatchUpRequest(msgspec.Struct, array_like=True, tag=10, frozen=True, gc=False):
-    """Tell me what was decided from `slot` on."""
+    """A request for the decided values from `slot` onward."""
 
     sender: NodeId
     slot: FromZero
 
 
 class CatchUpReply(msgspec.Struct, array_like=True, tag=11, frozen=True, gc=False):
-    """These values are decided, from `slot` on (count 0: I know no more than you)."""
+    """Decided values starting at `slot`. A `count` of 0 means that the sender has none to offer."""
 
     sender: NodeId
     slot: FromZero
@@ -32,31 +32,31 @@ class CatchUpReply(msgspec.Struct, array_like=True, tag=11, frozen=True, gc=Fals
 
 
 class CatchUp:
-    """Remembers how far the others are, and the question that is under way. Times are engine time in milliseconds."""
+    """Tracker for peer progress and the single in-flight catch-up request. Times are in engine time."""
 
     def __init__(self, patience_ms: int) -> None:
         self.patience_ms = patience_ms
         self.known: dict[NodeId, Slot] = {}
-        """How far each peer said it was; never goes down."""
-        self._first: dict[NodeId, Slot] = {}  # the first slot that each peer can still tell
+        """The highest `adu` reported by each peer. It never decreases."""
+        self._first: dict[NodeId, Slot] = {}  # Each peer's first uncompacted slot.
         self._progress = NO_SLOT
         self._progress_ms = 0
-        self._wait_ms = patience_ms  # doubles while a question is unanswered, so that answers do not pile up
+        self._wait_ms = patience_ms  # Doubles on each retry, so that replies do not pile up.
         self._asked: NodeId = NO_NODE
 
     def note(self, node: NodeId, adu: Slot, first: Slot | None = None) -> None:
-        """`node` said that every slot up to `adu` is decided, and perhaps that it can tell those from `first` on."""
+        """Record a peer's `adu` and, if given, its first uncompacted slot."""
         if first is not None:
             self._first[node] = first
         self.known[node] = max(adu, self.known.get(node, NO_SLOT))
 
     @property
     def target(self) -> Slot:
-        """The highest slot that some peer said is decided."""
+        """The highest slot that any peer has reported as decided."""
         return max(self.known.values(), default=NO_SLOT)
 
     def whom_to_ask(self, adu: Slot, now_ms: int, connected: Collection[NodeId]) -> NodeId | None:
-        """The peer to ask now, if any: when this node is behind and has not come forward for `patience_ms`."""
+        """Return the peer to fetch from if this node is behind and the timeout has expired, or None."""
         if adu > self._progress or adu >= self.target:
             self._progress = adu
             self._progress_ms = now_ms
@@ -69,9 +69,9 @@ class CatchUp:
         return self._ask(adu, now_ms, connected)
 
     def ask_again(self, adu: Slot, now_ms: int, connected: Collection[NodeId]) -> NodeId | None:
-        """An answer came: whom to ask for more at once, if this node is still behind."""
+        """Handle a reply and return the peer to fetch more from immediately, or None."""
         if adu <= self._progress:
-            return None  # the answer brought nothing; patience decides about the next question
+            return None  # No progress, so wait for the timeout before retrying.
         self._progress = adu
         self._progress_ms = now_ms
         self._wait_ms = self.patience_ms
@@ -82,10 +82,10 @@ class CatchUp:
         if not ahead:
             return None
         if self._wait_ms < PATIENCE_GROWTH_MAX * self.patience_ms:
-            # Whoever still has the log: another one would only offer its snapshot, which takes longer.
+            # Prefer peers that still have the slots in their log, because a snapshot transfer is slower.
             ahead = [node for node in ahead if self._first.get(node, 0) <= adu + 1] or ahead
         if not (same and self._asked in ahead):
-            # Another one than last time: the next higher id, around.
+            # Rotate through the candidates in ID order.
             self._asked = next((node for node in ahead if node > self._asked), ahead[0])
         self._progress_ms = now_ms
         return self._asked

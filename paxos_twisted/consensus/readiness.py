@@ -1,10 +1,14 @@
-"""Whether a node is where the others are. The same for all engines.
+"""Readiness check that determines whether a node has caught up with its peers.
 
-A node is ready when a majority (itself included) has said how far it is, and all that they had a second ago is here:
+A node is ready when a quorum, including itself, has reported its progress, and the node has everything that those peers
+had `READY_LAG_MS` ago::
 
-    others   ───── 70 ───────── 90 ───────────── 120 ──────>     1. they say 70, and we have 10: 70 is the mark
-    here     10 ─────────> 70 ────────> 90 ──────────────>       2. we have 70: so we are where they were at 1.
-                  ready: that was less than READY_LAG_MS ago     3. the next mark is what they say now, 90
+    peers    ───── 70 ───────── 90 ─────────── 120 ───>
+    local    10 ─────────> 70 ────────> 90 ───────────>
+
+1. The peers report 70 while this node is at 10, so 70 becomes the watermark.
+2. This node reaches 70. It is ready if step 1 happened within `READY_LAG_MS`.
+3. The peers' latest progress, 90, becomes the next watermark.
 """
 
 from collections.abc import Collection
@@ -12,25 +16,31 @@ from collections.abc import Collection
 from paxos_twisted.common.types import Slot
 
 READY_LAG_MS = 1000
-"""A node that is further behind than this is not ready. Measured in time, as a busy cluster decides a hundred thousand
-commands in a second, and an idle one none."""
+"""Maximum lag of a ready node. It is measured in time because the rate of slots varies widely with load."""
 
 Progress = tuple[Slot, ...]
-"""How far a node is: the last slot, or the last one of each column where there are several."""
+"""A node's last slot in each log. EPaxos has one log per replica, and the other engines have one in total."""
 
 
 class Readiness:
-    """Compares this node with what its connected peers have said. Times are engine time, in milliseconds."""
+    """Tracker for this node's lag behind its connected peers. Times are in engine time."""
 
     def __init__(self) -> None:
         self.lack = "this node has just started"
-        """Why this node is not where the others are, as a part of a sentence; empty: it is."""
-        self._level_ms: int | None = None  # all that the others had at this moment is here
-        self._mark: Progress = ()  # what they had …
-        self._marked_ms = 0  # … at this moment, and was not here then
+        """The reason this node is not ready, or "" if it is."""
+        self._level_ms: int | None = None  # This node has all that its peers had at this time.
+        self._mark: Progress = ()  # Peer progress that this node has yet to reach.
+        self._marked_ms = 0
 
     def look(self, own: Progress, told: Collection[Progress], needed: int, now_ms: int) -> None:
-        """Compare. `told`: what each of the connected peers has said last; `needed`: so many must have."""
+        """Recompute `not_ready_reason`.
+
+        Args:
+            local: This node's progress.
+            peer_progress: The latest report from each connected peer.
+            min_peers: The number of reports required.
+            now_ms: The engine time.
+        """
         if len(told) < needed:
             self._level_ms, self._mark = None, ()
             self.lack = (

@@ -1,11 +1,13 @@
-"""State transfer: how a node that asks for truncated slots gets a peer's snapshot instead. The same for all engines.
+"""Snapshot transfer to a node that needs compacted slots. All engines share this protocol.
 
-laggard                    peer
-   │  (asks for old slots)  │
-   │ <──── SnapshotOffer ── │   slot, number of pieces, digest
-   │ ── SnapshotRequest ──> │   a few pieces ahead of what is on disk here
-   │ <───── SnapshotData ── │
-   │        …               │   all pieces on disk, digest right: installed as a whole
+::
+
+    lagging node               peer
+       │ ── catch-up request ─> │
+       │ <──── SnapshotOffer ── │   slot, chunk count and digest
+       │ ── SnapshotRequest ──> │   pipelined, a few chunks at a time
+       │ <───── SnapshotData ── │
+       │        ...             │   installed atomically once it is durable and the digest matches
 """
 
 from typing import Annotated
@@ -19,25 +21,25 @@ from paxos_twisted.consensus.node_metadata import Introduction
 from paxos_twisted.consensus.records import SnapshotPiece
 
 RETRY_MS = 500
-"""A piece that did not come by then is asked for again."""
+"""Time without progress after which outstanding chunks are requested again."""
 
 RETRIES_MAX = 6
-"""After so many repetitions without a piece the transfer is given up; the laggard asks anybody again."""
+"""Consecutive retries after which the download is abandoned and catch-up starts over."""
 
 AVOID_MS = 1000
-"""A node whose snapshot could not be read is not taken at its word again for so long; another one may do."""
+"""Time for which offers are ignored from a peer whose snapshot was unreadable."""
 
 PIECES_MAX = 65_536
 
 PIECES_AHEAD = 8
-"""Pieces that are on their way to the laggard at a time, about 1 MB: a long line is full, and heartbeats pass."""
+"""Download window. At about 1 MB, it fills a high-latency link without starving heartbeats."""
 
 PIECES_UNSAVED_MAX = 32
-"""Pieces that are on their way to its disk, or to itself."""
+"""Maximum number of chunks that are requested but not yet durable."""
 
 
 class SnapshotOffer(msgspec.Struct, array_like=True, tag=200, frozen=True, gc=False):
-    """What you ask for is truncated here; this snapshot covers it."""
+    """An offer of a snapshot in place of requested slots that have been compacted."""
 
     sender: NodeId
     slot: Slot
@@ -46,7 +48,7 @@ class SnapshotOffer(msgspec.Struct, array_like=True, tag=200, frozen=True, gc=Fa
 
 
 class SnapshotRequest(msgspec.Struct, array_like=True, tag=201, frozen=True, gc=False):
-    """Send me piece `index` of your snapshot of `slot`."""
+    """A request for chunk `index` of the snapshot at `slot`."""
 
     sender: NodeId
     slot: Slot
@@ -54,7 +56,7 @@ class SnapshotRequest(msgspec.Struct, array_like=True, tag=201, frozen=True, gc=
 
 
 class SnapshotData(msgspec.Struct, array_like=True, tag=202, frozen=True, gc=False):
-    """Piece `index` of the snapshot of `slot`."""
+    """Chunk `index` of the snapshot at `slot`."""
 
     sender: NodeId
     slot: Slot
@@ -63,9 +65,9 @@ class SnapshotData(msgspec.Struct, array_like=True, tag=202, frozen=True, gc=Fal
 
 
 class Progress(msgspec.Struct, array_like=True, tag=203, frozen=True, gc=False):
-    """My log is durable up to record number `last`: I may never come back with less.
+    """A report that the sender's log is durable up to `last_record_no`, which lets peers detect state loss.
 
-    And, when nothing was decided for a while: after `slot` my state has this digest.
+    An idle sender also reports the `digest` of its state at `slot`.
     """
 
     sender: NodeId
@@ -73,22 +75,22 @@ class Progress(msgspec.Struct, array_like=True, tag=203, frozen=True, gc=False):
     slot: Slot = NO_SLOT
     digest: Annotated[str, Meta(max_length=128)] = ""
     coverage: Annotated[str, Meta(max_length=128)] = ""
-    """Names the set of commands that the digest covers, where `slot` only tells how many they are."""
+    """The set of commands that the digest covers, for engines in which `slot` is only a count."""
     has_room: bool = True
-    """My disk has space for more than what makes room."""
+    """Whether the sender has disk space for ordinary writes, as opposed to only those that free space."""
     date_ms: int = 0
-    """What date it is, as the sender believes by itself; 0: its application has no use for dates."""
+    """The sender's own wall-clock time, or 0 if the application does not use time."""
 
 
 class SnapshotGone(msgspec.Struct, array_like=True, tag=204, frozen=True, gc=False):
-    """My snapshot of `slot` cannot be read now, though I offered it: take another node's."""
+    """A notice that an offered snapshot cannot be read, so the receiver should try another peer."""
 
     sender: NodeId
     slot: Slot
 
 
 class SlowDown(msgspec.Struct, array_like=True, tag=206, frozen=True, gc=False):
-    """Clients write faster than a node that comes back can follow: take very little from them for a moment."""
+    """A request to throttle client writes briefly so that a lagging node can catch up."""
 
     sender: NodeId
 
@@ -98,31 +100,31 @@ TransferMessage = SnapshotMessage | Progress | Introduction | SlowDown
 
 
 class Incoming:
-    """A snapshot that is being fetched from one peer: which pieces to ask for next."""
+    """Flow control and retry state for downloading a snapshot from one peer."""
 
     def __init__(self, offer: SnapshotOffer, now_ms: int) -> None:
         self.offer = offer
-        self._taken = 0  # pieces that are here, and all before them
-        self._early: dict[int, bytes] = {}  # pieces that have overtaken others
-        self._saved = 0  # pieces that are on disk
-        self._asked = 0  # pieces that were asked for
+        self._taken = 0  # Length of the contiguous prefix received.
+        self._early: dict[int, bytes] = {}
+        self._saved = 0
+        self._asked = 0
         self._heard_ms = now_ms
         self._retries = 0
 
     @property
     def is_complete(self) -> bool:
-        """All pieces are on disk (their digest is still to be checked)."""
+        """Whether all chunks are durable. The digest must still be verified."""
         return self._saved == self.offer.pieces
 
     def next_pieces(self) -> range:
-        """The pieces to ask for now."""
+        """Return the indexes of the chunks to request now, and mark them as requested."""
         stop = min(self._taken + PIECES_AHEAD, self._saved + PIECES_UNSAVED_MAX, self.offer.pieces)
         asked = range(self._asked, stop)
         self._asked = max(self._asked, asked.stop)
         return asked
 
     def on_data(self, data: SnapshotData, now_ms: int) -> list[SnapshotPiece]:
-        """Take a piece. Returns what can be put together now, in order."""
+        """Buffer a chunk and return the chunks that are now available in order."""
         if data.slot != self.offer.slot or data.sender != self.offer.sender:
             return []
         if not self._taken <= data.index < self._taken + PIECES_AHEAD:
@@ -137,12 +139,12 @@ class Incoming:
         return pieces
 
     def on_saved(self, now_ms: int) -> None:
-        """The next piece is on disk."""
+        """Record that one more chunk is durable."""
         self._saved += 1
         self._heard_ms = now_ms
 
     def is_overdue(self, now_ms: int) -> bool:
-        """Whether to ask again for what was asked for and did not come. Counts the repetitions."""
+        """Return whether the outstanding requests have timed out. If so, rewind the window and count a retry."""
         if now_ms - self._heard_ms < RETRY_MS or self._asked == self._taken:
             return False
         self._heard_ms = now_ms
@@ -152,5 +154,5 @@ class Incoming:
 
     @property
     def is_hopeless(self) -> bool:
-        """Asked too often."""
+        """Whether the download has exceeded `RETRIES_MAX`."""
         return self._retries > RETRIES_MAX

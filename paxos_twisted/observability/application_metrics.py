@@ -1,5 +1,7 @@
-"""What applications tell of their state, as metrics. Each replica counts as it executes the log, so every node shows
-the same, a moment apart."""
+"""Export of the metrics that applications declare.
+
+Each replica updates them as it applies the log, so all nodes report the same values apart from replication lag.
+"""
 
 from typing import Any
 
@@ -8,20 +10,20 @@ from paxos_twisted.statemachine.application import Application, Number
 
 
 class ApplicationGroup(Group):
-    """The numbers of one application."""
+    """The metrics of one application."""
 
     def __init__(self, labels: Labels, application: Application) -> None:
         super().__init__(labels)
         self._application = application
 
     def refresh(self) -> None:
-        """Take the numbers from the application; called before each scrape."""
+        """Read the current values from the application before a scrape."""
         for family, value in zip(self.declared, self._application.measure(), strict=True):
             setattr(self, family.attribute, value)
 
 
 def group_of(application: Application) -> type[ApplicationGroup]:
-    """The kind of group that has its numbers."""
+    """Create a metric group class from the application's metric declarations."""
     families: dict[str, Any] = {number.name: _family(number) for number in application.numbers}
     what = f"Only nodes that run the application `{application.name}` have these."
     return type(application.name.title(), (ApplicationGroup,), families | {"__doc__": what})

@@ -1,12 +1,14 @@
-"""A log for people and tests: every command that this node applies, one JSON object a line, in the order of the log.
+"""A diagnostic log of every command that the node applies, as JSON Lines in slot order.
+
+For example::
 
     {"slot":17,"client":5,"seq":2,"op":{"kind":"post","room":"hall",…}}
     {"slot":18,"op":null}                                             a no-op
 
-It is no part of the node's memory: it is written without a sync, and a restarted node writes again what it applies
-again. So the last line about a slot counts, and the lines of all replicas about a slot are the same.
+The file is not part of the node's durable state. It is never fsynced, and a restarted node appends the slots that it
+replays, so the last line for a slot is authoritative. All replicas write identical lines for a slot.
 
-A disk that is full or hangs does not stop the node. `{"lost":3}` says how often it could not write.
+A full or stalled disk does not stop the node. A line such as `{"lost":3}` reports the number of dropped writes.
 """
 
 import os
@@ -27,22 +29,23 @@ _encode = msgspec.json.Encoder().encode
 
 
 class AppliedLog:
-    """Appends to a file."""
+    """Non-blocking writer of the applied-command log."""
 
     def __init__(self, path: Path) -> None:
-        """Open the file.
+        """Open `path` for appending.
 
         Raises:
-            OSError: it cannot be written.
+            OSError: The file cannot be opened for writing.
         """
-        # To open a pipe for writing alone would wait for a reader.
+        # Use O_RDWR because opening a FIFO write-only blocks until it has a reader.
         number = os.open(path, os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o666)
         self.output = Output(FileNumber(number).write, _lost, APPLIED_LOG_BYTES_MAX)
-        self._series: Series[Any] | None = None  # the last command, when it was one: its slots hold no-ops
+        # The last command, if it was a batch. Its remaining slots contain no-ops.
+        self._series: Series[Any] | None = None
         self._series_slot = 0
 
     def on_applied(self, slot: Slot, commands: Sequence[Command[Any] | Series[Any] | None]) -> None:
-        """Commands of consecutive slots from `slot` on were applied."""
+        """Log commands that were applied in consecutive slots, starting at `slot`."""
         lines = []
         for number, command in enumerate(commands, slot):
             if command is not None:
@@ -65,7 +68,7 @@ def _lost(count: int) -> str:
 
 
 def read_applied(path: Path) -> dict[Slot, dict[str, Any]]:
-    """What a node has applied, by slot. A last line that is not whole is left out."""
+    """Read an applied-command log into entries keyed by slot, ignoring an incomplete last line."""
     found: dict[Slot, dict[str, Any]] = {}
     for line in path.read_bytes().split(b"\n")[:-1]:
         entry = msgspec.json.decode(line, type=dict[str, Any])

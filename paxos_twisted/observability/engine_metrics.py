@@ -1,4 +1,4 @@
-"""What engines tell of themselves beside what all of them have."""
+"""Metrics that are specific to one consensus engine."""
 
 from typing import Any, Final
 
@@ -9,26 +9,26 @@ from paxos_twisted.consensus.primary_backup.replica import PrimaryBackup
 from paxos_twisted.observability.metric_types import PEERS, Group, Histogram, Labels, counter, gauge, histogram
 
 COMPONENT_BOUNDS: Final = (1, 2, 3, 4, 6, 8, 12, 16, 24, 32, 64, 128)
-"""Instances."""
+"""Bucket bounds for the number of instances in a strongly connected component."""
 
 LAG_BOUNDS_S: Final = (0.001, 0.004, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1.0, 2.0, 5.0)
-"""Seconds; the engine sees time in ticks of 20 ms."""
+"""Bucket bounds for execution lag, in seconds. The engine's clock has a resolution of 20 ms."""
 
 
 class EngineGroup(Group):
-    """Metrics of one engine."""
+    """Base class for engine-specific metric groups."""
 
     def __init__(self, labels: Labels, engine: Any) -> None:
         super().__init__(labels)
         self.engine = engine
 
     def refresh(self) -> None:
-        """Take the numbers from the engine; called before each scrape."""
+        """Read the current values from the engine before a scrape."""
         raise NotImplementedError
 
 
 class ViewState(EngineGroup):
-    """The views of primary-backup replication. Only nodes that run it have these."""
+    """View and replication state. Exported only by nodes that run the primary-backup engine."""
 
     changes: int = counter("paxos_view_changes_total", "Views that began since this node started.")
     epoch: int = gauge("paxos_view_epoch", "Epoch of the newest view that this node knows.")
@@ -41,7 +41,6 @@ class ViewState(EngineGroup):
     )
 
     def refresh(self) -> None:
-        """See `EngineGroup.refresh`."""
         engine: PrimaryBackup = self.engine
         self.changes, self.epoch = engine.view_changes, engine.view.epoch
         self.backups, self.member = len(engine.view.queue), int(engine.node in engine.view.members)
@@ -50,7 +49,7 @@ class ViewState(EngineGroup):
 
 
 class InstanceState(EngineGroup):
-    """The instances of EPaxos. Only nodes that run it have these."""
+    """Instance and recovery statistics. Exported only by nodes that run the EPaxos engine."""
 
     commits: dict[str, int] = counter(
         "paxos_epaxos_commits_total",
@@ -90,7 +89,6 @@ class InstanceState(EngineGroup):
     )
 
     def refresh(self) -> None:
-        """See `EngineGroup.refresh`."""
         engine: EPaxos = self.engine
         counters = engine.counters
         for path in self.commits:
@@ -116,10 +114,10 @@ class InstanceState(EngineGroup):
 
 
 ENGINE_GROUPS: dict[type[Any], type[EngineGroup]] = {PrimaryBackup: ViewState, EPaxos: InstanceState}
-"""By the engine's class."""
+"""The metric group class for each engine class."""
 
 
 def engine_group(engine: Engine, labels: Labels) -> EngineGroup | None:
-    """The metrics of this engine, if it has any of its own."""
+    """Create the engine's metric group, or return None if it has no metrics of its own."""
     kind = ENGINE_GROUPS.get(type(engine))
     return None if kind is None else kind(labels, engine)

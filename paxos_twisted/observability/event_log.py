@@ -1,4 +1,4 @@
-"""The last leadership events of a node with their exact times: /events shows them, reports are made from them."""
+"""A node's recent leadership events with precise timestamps, served at /events and used in failover reports."""
 
 from collections import deque
 from collections.abc import Callable
@@ -11,19 +11,19 @@ from paxos_twisted.consensus import events as facts
 
 
 class Happening(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Something that happened at this node. `cluster_events.py` puts them into sentences."""
+    """A leadership, link or membership event observed by one node."""
 
     time_ns: int
-    """Since 1970, by this machine's clock. While it is kept: by the monotonic clock."""
+    """Monotonic time while stored in an `EventLog`; Unix time when exported. In nanoseconds."""
     event: str
     peer: int | None = None
-    """The other node that it is about; -1: none."""
+    """The node that the event refers to, if any. In a leader event, -1 means that no leader is known."""
     rnd: int | None = None
     cause: str = ""
 
 
 def happening_of(event: facts.Event) -> Happening | None:
-    """What is to be remembered of an engine's event, without its time; None: nothing."""
+    """Convert an engine event to a `NodeEvent` without a timestamp, or return None if it is not logged."""
     match event:
         case facts.LeaderChanged():
             return Happening(0, "leader", event.leader, event.rnd, event.cause)
@@ -59,11 +59,11 @@ def happening_of(event: facts.Event) -> Happening | None:
 
 
 class Happenings:
-    """A bounded list: old events are forgotten first.
+    """A bounded in-memory log of node events that evicts the oldest first.
 
     Args:
-        now: seconds of a monotonic clock. Events keep their distances when somebody sets the wall clock.
-        wall_ns: nanoseconds since 1970.
+        now: Returns monotonic time in seconds, so that intervals survive wall-clock adjustments.
+        wall_ns: Returns Unix time in nanoseconds.
     """
 
     def __init__(self, now: Callable[[], float], wall_ns: Callable[[], int]) -> None:
@@ -71,20 +71,20 @@ class Happenings:
         self._wall_ns = wall_ns
         self._kept: deque[Happening] = deque(maxlen=HAPPENINGS_KEPT)
         self.listener: Callable[[Happening], None] | None = None
-        """Is told what happens, without times, if somebody watches."""
+        """Optional callback that receives each new event, without its timestamp."""
 
     def note(self, event: str, peer: int | None = None) -> None:
-        """Something happens now."""
+        """Append an event with the current time."""
         self._add(Happening(0, event, peer))
 
     def on_event(self, event: facts.Event) -> None:
-        """The engine tells something."""
+        """Append an engine event if its type is logged."""
         happening = happening_of(event)
         if happening is not None:
             self._add(happening)
 
     def since(self, monotonic_ns: int) -> list[Happening]:
-        """Those after a moment, oldest first, with times of the monotonic clock."""
+        """Return the events after `monotonic_ns`, oldest first, with monotonic timestamps."""
         return [happening for happening in self._kept if happening.time_ns > monotonic_ns]
 
     def _add(self, happening: Happening) -> None:
@@ -96,7 +96,7 @@ class Happenings:
         return round(self._now() * 1e9)
 
     def as_json(self) -> list[Any]:
-        """Oldest first, with dates as the wall clock has them now."""
+        """Return all events, oldest first, with timestamps converted to Unix time using the current clock offset."""
         ahead_ns = self._wall_ns() - self._now_ns()
         return [
             msgspec.to_builtins(msgspec.structs.replace(happening, time_ns=happening.time_ns + ahead_ns))

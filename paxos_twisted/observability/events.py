@@ -1,4 +1,4 @@
-"""What the log, the metrics and /events tell of a node: events as they come, gauges when somebody asks."""
+"""Reporting of engine and link events to the log, the metrics and the /events endpoint."""
 
 from collections.abc import Callable, Iterable
 
@@ -34,17 +34,19 @@ from paxos_twisted.observability.metrics import Metrics
 from paxos_twisted.statemachine.failures import ApplicationFailed
 
 AWAITED_MS = 2000
-"""By then new members have connected."""
+"""Time that a new member has to connect before it is reported as suspected."""
 
 log = Logger()
 
 
 class Events:
-    """Logs events, counts them, and keeps the last ones with their exact times.
+    """Observer that logs node events, updates their metrics and appends them to the event log.
 
     Args:
-        now: seconds of a monotonic clock.
-        wall_ns: nanoseconds since 1970.
+        node: This node's ID.
+        metrics: The metrics to update.
+        now: Returns monotonic time in seconds.
+        wall_ns: Returns Unix time in nanoseconds.
     """
 
     def __init__(self, node: NodeId, metrics: Metrics, now: Callable[[], float], wall_ns: Callable[[], int]) -> None:
@@ -56,28 +58,30 @@ class Events:
         self._now = now
         self._leader = NO_NODE
         self._phase1_from: float | None = None
-        self._new: set[NodeId] = set()  # members that have never been here
-        self._awaited: set[NodeId] = set()  # those of them for which the engine does not wait
+        self._new: set[NodeId] = set()  # Members with no link event yet.
+        self._awaited: set[NodeId] = set()  # New members whose suspicion has not been reported.
         self._awaited_until = 0.0
 
     def await_members(self, new: Iterable[NodeId]) -> None:
-        """An epoch begins. Its engine takes `new` members for dead until they come. That is told only if they do not
-        come in time."""
+        """Start the grace period for the members that a new epoch adds.
+
+        The engine suspects these members until they connect. That is reported only if the grace period expires first.
+        """
         self._new, self._awaited, self._awaited_until = set(new), set(), self._now() + AWAITED_MS / 1000
 
     def on_tick(self) -> None:
-        """Time passes."""
+        """Report deferred suspicions once the grace period has expired."""
         if self._awaited and self._now() >= self._awaited_until:
             late, self._awaited = sorted(self._awaited), set()
             for node in late:
                 self.on_event(Suspected(node, "timeout", AWAITED_MS))
 
     def on_started(self) -> None:
-        """The node takes part from now on."""
+        """Record that the node has started participating."""
         self.happenings.note("started")
 
     def on_link(self, node: NodeId, state: LinkState) -> None:
-        """The stream to a peer has changed. That it is lost may be the first sign of a crash."""
+        """Report a link state change. Losing the link to the leader starts the failover's detection phase."""
         log.info("link to node {peer}: {state}", peer=node, state=state.value, event=f"link_{state.value}")
         self.happenings.note(f"link_{state.value}", node)
         self._new.discard(node)
@@ -86,10 +90,10 @@ class Events:
         if state is LinkState.LOST and not self.phases.current:
             self.phases.begin(DETECT)
         elif state is LinkState.UP and self.phases.current == DETECT:
-            self.phases.end()  # the leader is still there
+            self.phases.end()  # The leader is still alive.
 
     def on_event(self, event: Event) -> None:
-        """Take note of one event."""
+        """Log an engine event and update the metrics and failover phases that it affects."""
         metrics, phases = self._metrics, self.phases
         if isinstance(event, Suspected) and event.cause == "link" and event.node in self._new:
             self._awaited.add(event.node)
@@ -160,7 +164,8 @@ class Events:
                     event="recovered",
                 )
             case ViewAsked():
-                if self._leader == NO_NODE:  # else the primary goes on meanwhile, and only its backups change
+                # With a live primary only the backups change, which is not a failover.
+                if self._leader == NO_NODE:
                     phases.begin(PHASE1)
                 log.info(
                     "this node asks for view {epoch}: itself as primary, backups {backups}",
@@ -208,7 +213,7 @@ class Events:
                 log.info("slots up to {slot} that had rotted here are known again", slot=event.slot, event="healed")
 
     def on_commit(self, seconds: float) -> None:
-        """A command that had come in here `seconds` ago was decided: a failover, if there was one, is over."""
+        """End the current failover if it was waiting for a first commit, which took `seconds`."""
         if self.phases.current == FIRST_COMMIT:
             self.phases.end(at_most_s=seconds)
             self.happenings.note("first_commit")
@@ -216,7 +221,7 @@ class Events:
     def _on_leader(self, event: LeaderChanged) -> None:
         self._leader = event.leader
         if event.leader == NO_NODE:
-            # A leader that was found to be silent has been so for a while.
+            # Backdate the detection phase to when the leader stopped responding.
             if event.cause == "suspect" and not self.phases.current:
                 self.phases.begin(DETECT, event.silent_ms / 1000)
             self.phases.begin(ELECT)
@@ -229,7 +234,7 @@ class Events:
             )
             return
         if event.leader != self.node:
-            self.phases.end()  # somebody else has won: what this node had begun leads nowhere
+            self.phases.end()  # Another node won the election.
         who = "this node leads" if event.leader == self.node else f"node {event.leader} leads"
         log.info(
             "{who} in round {rnd} ({cause})",
@@ -264,7 +269,7 @@ class Events:
 
 
 class Durations:
-    """The driver's `Meter`."""
+    """Recorder of the commit, apply and snapshot durations that the driver measures."""
 
     def __init__(self, metrics: Metrics, events: Events) -> None:
         self._committed = metrics.commit_duration.observe
@@ -273,7 +278,7 @@ class Durations:
         self.on_snapshot = metrics.snapshot_duration.observe
 
     def on_commit(self, seconds: float) -> None:
-        """A run that came in here was decided."""
+        """Record the commit latency of a run that this node proposed."""
         self._committed(seconds)
         self._events.on_commit(seconds)
 

@@ -1,7 +1,7 @@
-"""What a node logs: lines for people, or one JSON object a line for machines.
+"""Log formatting (plain text or JSON Lines) and rate limiting.
 
-Both are safe against what peers send (control characters are shown, not obeyed) and against floods: a message that
-repeats is written BURST times in WINDOW_S seconds, then counted; the count is written when the window is over.
+Both formats escape control characters, because messages can contain text from peers. A repeated message is written at
+most `BURST` times per `WINDOW_S` seconds; the number of suppressed copies is logged when the window ends.
 """
 
 import json
@@ -24,7 +24,7 @@ LEVELS: Final = ("debug", "info", "warn", "error", "critical")
 
 
 class _Repeats:
-    """How often one message came in its window."""
+    """The occurrences of one message in its current rate-limit window."""
 
     __slots__ = ("count", "last", "start")
 
@@ -36,10 +36,10 @@ class _Repeats:
 
 @implementer(ILogObserver)
 class RateLimit:
-    """Hands events from `level` on to `observer`, except the repetitions of a message beyond BURST in WINDOW_S.
+    """A log observer that filters by level and suppresses repeated messages.
 
-    Messages are the same when they come from the same place with the same format, whatever they are filled with.
-    Critical ones always pass, and so do those with `is_record`.
+    Messages count as repeats if they share a namespace, level and format string, whatever their field values. Critical
+    events and events with `is_record` set are never suppressed.
     """
 
     def __init__(
@@ -52,10 +52,10 @@ class RateLimit:
         self._next_check = 0.0
 
     def __call__(self, event: LogEvent) -> None:
-        """Take one event."""
+        """Forward the event unless it is below the minimum level or over its rate limit."""
         if LEVELS.index(_level(event)) < self.lowest:
             return
-        now = self._now()  # not the event's own time: that is a date
+        now = self._now()  # The event's timestamp is wall-clock time, which can jump.
         if now >= self._next_check:
             self.report(now)
             self._next_check = now + 1.0
@@ -74,7 +74,7 @@ class RateLimit:
             self.observer(event)
 
     def report(self, now: float) -> None:
-        """End the windows that are over at `now`: say how many messages were held back."""
+        """Close the windows that have expired at `now`, and log how many messages each suppressed."""
         for key in [key for key, repeats in self.repeats.items() if now - repeats.start >= WINDOW_S]:
             self._end(key)
 
@@ -82,7 +82,7 @@ class RateLimit:
         repeats = self.repeats.pop(key)
         held = repeats.count - BURST
         if held > 0:
-            # The text is made here: the event's own fields may be anything.
+            # Pass preformatted text, because the event's field values are not safe to use as a format string.
             text = f"{held} more like this in {WINDOW_S:g} s; the last was: {formatEvent(repeats.last)}"
             last = repeats.last
             self.observer({**{name: last[name] for name in _COMMON if name in last}, "log_text": text})
@@ -92,14 +92,14 @@ _COMMON: Final = ("log_time", "log_level", "log_namespace")
 
 
 class Lines:
-    """Each event as one line (more for a traceback)."""
+    """Formatter that renders each log event as one line, plus traceback lines in the plain-text format."""
 
     def __init__(self, node: int | None, *, as_json: bool) -> None:
         self.node = node
         self.format = self._json if as_json else self._human
 
     def lost(self, count: int) -> str:
-        """The line that stands for others which nobody has read."""
+        """Format the warning that replaces `count` dropped log lines."""
         text = f"{count} lines of the log are lost here: nobody took them"
         return self.format({"log_time": time(), "log_level": LogLevel.warn, "log_text": text})
 
@@ -120,10 +120,10 @@ class Lines:
             "source": str(event.get("log_namespace", "")),
         }
         for name, value in event.items():
-            # Only what the programmer named, and only plain values.
+            # Include only caller-supplied fields with scalar values.
             if not name.startswith("log_") and name not in line and isinstance(value, (str, int, float)):
                 line[name] = value[:LOG_TEXT_CHARACTERS_MAX] if isinstance(value, str) else value
-        for name in ("isError", "system", "format"):  # of the older logging interface
+        for name in ("isError", "system", "format"):  # Added by Twisted's legacy logging API.
             line.pop(name, None)
         return json.dumps(line) + "\n"
 
@@ -131,10 +131,16 @@ class Lines:
 def observer(
     lines: Lines, write: Callable[[str], object], *, level: str = "info", now: Callable[[], float] = monotonic
 ) -> RateLimit:
-    """The observer of a node's log: from `level` on, rate-limited. `write` must neither block nor raise.
+    """Create the node's rate-limited log observer.
+
+    Args:
+        formatter: Renders each event.
+        write: Receives each formatted entry. It must not block or raise.
+        level: The minimum level to log.
+        now: Returns monotonic time in seconds.
 
     Raises:
-        ValueError: `level` is not one of LEVELS.
+        ValueError: `level` is not one of `LEVELS`.
     """
     if level not in LEVELS:
         raise ValueError(f'"{level}" is no log level; write one of {", ".join(LEVELS)}')
@@ -151,7 +157,7 @@ def _level(event: LogEvent) -> str:
 
 
 def _text(event: LogEvent) -> tuple[str, str]:
-    """The message, and the traceback if there is one."""
+    """Return the event's message and traceback ("" if none), each truncated to the length limit."""
     text = str(event.get("log_text") or formatEvent(event))
     failure = event.get("log_failure")
     trace = failure.getTraceback() if isinstance(failure, Failure) else ""

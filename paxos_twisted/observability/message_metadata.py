@@ -1,4 +1,4 @@
-"""What a film must know of each kind of message: what it belongs to, what must have been heard before, what it says."""
+"""Per-message-type metadata for recordings: family, causal predecessors and description template."""
 
 from collections.abc import Mapping
 from functools import cache
@@ -25,7 +25,7 @@ FAMILY: Final[Mapping[type, str]] = {
     **dict.fromkeys((paxos.HeartbeatRequest, paxos.HeartbeatReply), "heartbeat"),
     **dict.fromkeys((epaxos.Heartbeat, epaxos.HeartbeatReply, backup.Standing), "heartbeat"),
 }
-"""What can be hidden together. All others are about catching up."""
+"""The family of each message type, by which the player filters. Unlisted types belong to "catch-up"."""
 
 LEADS_TO: Final[Mapping[type, tuple[type, ...]]] = {
     paxos.WouldFollow: (paxos.AskFollow,),
@@ -36,12 +36,12 @@ LEADS_TO: Final[Mapping[type, tuple[type, ...]]] = {
     paxos.Decided: (paxos.Learn,),
     catch_up.CatchUpReply: (catch_up.CatchUpRequest,),
 }
-"""What a node must have heard before it says this."""
+"""For each message type, the types whose receipt causes it to be sent."""
 
 HEARTBEAT: Final = "I am here."
 
 NUMBERED: Final = ("phase 2", "heartbeat")
-"""Families whose messages come often. Numbers tell what they say, so that words need not be made for each."""
+"""High-volume families, whose messages are recorded as numeric fields and formatted only on display."""
 
 _NUMBERS: Final = {
     ", {after}": "",
@@ -54,40 +54,43 @@ _NUMBERS: Final = {
 
 
 class Kind(msgspec.Struct, array_like=True, frozen=True):
-    """A kind of message, as films have it."""
+    """The description of a message type in a recording."""
 
     name: str
     family: str
     says: str
-    """With places for numbers. "{a}": each message brings its own words."""
+    """Format string for the description. It is "{a}" if each message carries its own text."""
     follows: tuple[str, ...] = ()
-    """Its sender has heard one of these before."""
+    """Names of the message types that can cause this one."""
     is_vote: bool = False
-    """Its sender has voted, or has stored it. (A leader's own vote reaches its disk while the others are asked.)"""
+    """Whether the message implies that its sender has voted. A leader persists its vote in parallel with sending."""
     numbers: tuple[str, ...] = ("a",)
-    """What stands in a row of a live film for each message: slot, count, rnd, and `a`: another number, or words."""
+    """The fields recorded per message: any of `slot`, `count`, `rnd` and `a` (an auxiliary number or the text)."""
 
 
 def told_by_numbers(kind: Kind, numbers: Mapping[str, int | str]) -> str:
-    """What a message says. `numbers`: by the names in `Kind.numbers`."""
+    """Describe a recorded message, given the values of the fields in `MessageKind.fields`."""
     count, slot = numbers.get("count", 1), numbers.get("slot", -1)
     what = "a command" if count == 1 else f"{count} commands"
     return kind.says.format(**{**numbers, "what": what, "slots": slots(int(slot), int(count))})
 
 
 _FIELDS: Final = {"slot": ("slot",), "count": ("count",), "rnd": ("rnd", "epoch"), "a": ("adu", "replica", "stamp")}
-"""Where the numbers of a film are found in messages; the last one counts. A stamp tells one heartbeat from the next."""
+"""The message attributes that can supply each recorded field. The last one present wins.
+
+The stamp distinguishes one heartbeat from the next.
+"""
 
 
 def fields_of(kind: type) -> dict[str, str]:
-    """The numbers of a kind that is told by numbers, and how the message calls them."""
+    """Map each recorded field of a message type to the attribute that supplies it."""
     have = kind.__struct_fields__  # type: ignore[attr-defined]
     return {name: field for name, fields in _FIELDS.items() for field in fields if field in have}
 
 
 @cache
 def kind_of(kind: type) -> Kind:
-    """What films say of a type of messages."""
+    """Return the recording metadata for a message type."""
     family = FAMILY.get(kind, "catch-up")
     words = "{a}"
     if family == "heartbeat":

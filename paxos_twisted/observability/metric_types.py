@@ -1,13 +1,15 @@
-"""How a metric is declared once and stored as plain numbers.
+"""Declarative metrics that are stored as plain Python values.
 
-    class BankMetrics(Group):
+For example::
+
+    class BankMetrics(MetricGroup):
         transfers: int = counter("bank_transfers_total", "Transfers executed.")
-        errors: dict[str, int] = counter("bank_errors_total", "Refused operations.", op=OPS)
+        errors: dict[str, int] = counter("bank_errors_total", "Rejected operations.", op=OPS)
 
-On the class, `transfers` is the `Family` (name, type, help, labels). On an instance it is the number itself, so that
-hot paths write `metrics.transfers += 1`, `metrics.errors["deposit"] += 1`, `metrics.duration.observe(0.003)`. A family
-with several labels has tuples as keys, in the order of declaration. `Collector` shows the numbers to prometheus_client.
-Every combination of label values is there from the start.
+On the class, `transfers` is a `MetricFamily` (name, type, help and labels). On an instance it is the value itself, so
+hot paths can write `metrics.transfers += 1`, `metrics.errors["deposit"] += 1` or `metrics.duration.observe(0.003)`. A
+family with several labels is keyed by tuples, in declaration order. Every label combination is initialized to zero.
+`Collector` exposes the values to prometheus_client.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ Values = tuple[str, ...]
 
 
 class Source(msgspec.Struct, frozen=True):
-    """Label values that are known only when the node starts, by name."""
+    """A placeholder for label values that are known only at startup. `name` is a field of `NodeLabels`."""
 
     name: str
     meaning: str
@@ -40,7 +42,7 @@ MESSAGES: Final = Source("messages", "message types of the engine and of state t
 
 
 class Labels(msgspec.Struct, frozen=True, kw_only=True):
-    """What the sources stand for on this node."""
+    """This node's values for each `LabelSource`."""
 
     peers: Values = ()
     engine: str = ""
@@ -50,7 +52,7 @@ class Labels(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Counts(dict[Any, int]):
-    """Numbers by label value. A value that was not declared starts at 0 too: a metric must never stop the node."""
+    """Counts by label value. Undeclared values default to 0, so that updating a metric cannot crash the node."""
 
     __slots__ = ()
 
@@ -59,25 +61,25 @@ class Counts(dict[Any, int]):
 
 
 class Histogram:
-    """How many observations fell below each bound, and their sum. A plain list: 0.2 us an observation."""
+    """A histogram backed by a plain list. An observation costs about 0.2 µs."""
 
     __slots__ = ("bounds", "counts", "sum")
 
     def __init__(self, bounds: Sequence[float]) -> None:
         self.bounds = tuple(bounds)
-        """Ascending upper bounds, inclusive; the last bucket (+Inf) has none."""
+        """Inclusive upper bounds in ascending order, without the final +Inf."""
         self.counts = [0] * (len(self.bounds) + 1)
-        """Observations of each bucket alone, not accumulated."""
+        """The non-cumulative number of observations in each bucket."""
         self.sum = 0.0
 
     def observe(self, value: float, count: int = 1) -> None:
-        """Add `count` observations of `value` (seconds, if the name says so). Times below 0 count as 0."""
+        """Record `count` observations of `value`. Negative values count as 0."""
         self.counts[bisect_left(self.bounds, value)] += count
         if value > 0.0:
             self.sum += value * count
 
     def accumulated(self) -> list[tuple[str, float]]:
-        """(bound as text, observations at or below it), as Prometheus wants them."""
+        """Return (upper bound, cumulative count) pairs in the form that Prometheus expects."""
         total = 0
         buckets: list[tuple[str, float]] = []
         for bound, count in zip([*map(repr, self.bounds), "+Inf"], self.counts, strict=True):
@@ -91,14 +93,14 @@ class Family(msgspec.Struct, frozen=True, kw_only=True):
 
     name: str
     type: str
-    """counter, gauge, histogram, or info: a gauge that is 1 and tells its labels."""
+    """One of "counter", "gauge", "histogram" or "info" (a constant gauge whose labels carry the data)."""
     help: str
     labels: dict[str, Values | Source] = {}
     bounds: tuple[float, ...] = ()
     attribute: str = ""
 
     def storage(self, labels: Labels) -> Any:
-        """The numbers of this family: 0, a dictionary of zeros, a histogram or a dictionary of histograms."""
+        """Create the family's initial value: zero or an empty histogram, or a dict of these if it has key labels."""
         make: Callable[[], Any] = int if self.type != "histogram" else lambda: Histogram(self.bounds)
         if self.type == "info":
             return {}
@@ -111,11 +113,11 @@ class Family(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def variable(self) -> list[str]:
-        """Labels that are part of the key. The others have one value on a node, e.g. `app`."""
+        """The labels that form the storage key. The others, such as `app`, are constant on a node."""
         return [name for name, values in self.labels.items() if values not in (ENGINE, APP)]
 
     def metric(self, stored: Any, labels: Labels) -> Metric:
-        """The numbers as prometheus_client wants them."""
+        """Convert the stored values to a prometheus_client metric."""
         if self.type == "info":
             info = GaugeMetricFamily(self.name, self.help, labels=list(stored))
             info.add_metric(list(stored.values()), 1)
@@ -142,36 +144,36 @@ class Family(msgspec.Struct, frozen=True, kw_only=True):
         return getattr(labels, values.name) if isinstance(values, Source) else values
 
 
-# The four functions are typed Any because the type on instances stands at the declaration: an int (or float, or
-# Histogram) without labels, a dict[str, int] with one, a dict[tuple[str, …], int] with several. Labels that have one
-# value on a node (ENGINE, APP) are no part of the key.
+# The four declaration functions return Any so that each attribute can be annotated with its instance type: int, float
+# or Histogram without labels, dict[str, int] with one label, and dict[tuple[str, ...], int] with several. Labels that
+# are constant on a node (ENGINE, APP) are not part of the key.
 
 
 def counter(name: str, help: str, **labels: Values | Source) -> Any:
-    """Numbers that only grow."""
+    """Declare a counter."""
     return Family(name=name, type="counter", help=help, labels=dict(labels))
 
 
 def gauge(name: str, help: str, **labels: Values | Source) -> Any:
-    """Numbers that go up and down."""
+    """Declare a gauge."""
     return Family(name=name, type="gauge", help=help, labels=dict(labels))
 
 
 def histogram(name: str, help: str, bounds: tuple[float, ...], **labels: Values | Source) -> Any:
-    """Distributions over buckets with these upper bounds."""
+    """Declare a histogram with the given upper bucket bounds."""
     return Family(name=name, type="histogram", help=help, bounds=bounds, labels=dict(labels))
 
 
 def info(name: str, help: str, *labels: str) -> Any:
-    """A gauge that is 1; its labels say what does not change. Stored as a dictionary, filled at start."""
+    """Declare an info metric, stored as a dict of label values that is filled in at startup."""
     return Family(name=name, type="info", help=help, labels=dict.fromkeys(labels, ()))
 
 
 class Group:
-    """Families that one part of the node contributes. Subclasses declare them, see the top of this file."""
+    """A set of related metric families, which subclasses declare as class attributes."""
 
     declared: ClassVar[tuple[Family, ...]] = ()
-    """The families of this class and its bases, in the order of the source."""
+    """The families of this class and its bases, in declaration order."""
 
     def __init_subclass__(cls) -> None:
         cls.declared = tuple(
@@ -187,7 +189,7 @@ class Group:
             setattr(self, family.attribute, family.storage(labels))
 
     def set_peers(self, peers: Values) -> None:
-        """The members have changed. Numbers of those that stay go on."""
+        """Update the peer labels after a membership change, keeping the values of the remaining peers."""
         self.labels = msgspec.structs.replace(self.labels, peers=peers)
         for family in self.declared:
             if PEERS in family.labels.values():
@@ -196,41 +198,41 @@ class Group:
                 setattr(self, family.attribute, new)
 
     def collect(self) -> Iterator[Metric]:
-        """The numbers of all families."""
+        """Yield the current value of each family."""
         for family in self.declared:
             yield family.metric(getattr(self, family.attribute), self.labels)
 
 
 class Collector:
-    """Shows groups to a prometheus_client registry. Called on the reactor's thread only."""
+    """Adapter that exposes metric groups to a prometheus_client registry. Use it only on the reactor thread."""
 
     def __init__(self, *groups: Group) -> None:
         self.groups = list(groups)
         self.before: list[Callable[[], None]] = []
-        """Called before each scrape, to set gauges that are cheaper to ask for than to keep."""
+        """Callbacks that run before each scrape, to set gauges that are cheaper to compute on demand."""
 
     def collect(self) -> Iterator[Metric]:
-        """All families of all groups."""
+        """Run the pre-scrape callbacks, then yield the metrics of every group."""
         for refresh in self.before:
             refresh()
-        for group in list(self.groups):  # the members may change during a scrape, and the groups with them
+        for group in list(self.groups):  # Copy, because a membership change during a scrape modifies the list.
             yield from group.collect()
 
     def describe(self) -> Iterator[Metric]:
-        """The families without numbers, so that a registry can see two of the same name."""
+        """Yield the families without samples, so that the registry can detect duplicate names."""
         for group in self.groups:
             for family in group.declared:
                 yield Metric(family.name.removesuffix("_total"), family.help, family.type.replace("info", "gauge"))
 
 
 def exposition(registry: CollectorRegistry) -> Iterator[bytes]:
-    """The page for Prometheus in its text format, one family at a time. The whole takes 10 to 20 ms."""
+    """Yield the Prometheus text format one family at a time, because a full scrape takes 10 to 20 ms."""
     for metric in registry.collect():
         yield generate_latest(SimpleNamespace(collect=lambda one=metric: [one]))
 
 
 def spell_labels(labels: Mapping[str, Values | Source]) -> str:
-    """Labels and their values for the documentation."""
+    """Format labels and their possible values as Markdown."""
     parts = []
     for name, values in labels.items():
         meaning = values.meaning if isinstance(values, Source) else ", ".join(values)

@@ -1,8 +1,7 @@
-"""The catalogue of the node's metrics. `python -m paxos_twisted.observability.metrics > docs/metrics.md` writes its
-page.
+"""The catalog of node metrics. Running this module prints their reference documentation.
 
-Names are promises to dashboards and alerts. Base units; `_total` on counters only; no label ever carries a client, a
-sequence number, a slot, a key or a round. [conventions, section 5.1]
+Dashboards and alerts depend on these names. Metrics use base units, only counters end in `_total_weight`, and no label
+has unbounded cardinality (such as a client, sequence number, slot, key or round).
 """
 
 import platform
@@ -39,12 +38,12 @@ from paxos_twisted.observability.metric_types import (
 from paxos_twisted.storage.metrics import COMMIT_BUCKETS_S
 
 FSYNC_BOUNDS: Final = COMMIT_BUCKETS_S
-"""Durable writes, seconds."""
+"""Bucket bounds for fsync latency, in seconds."""
 LAG_BOUNDS: Final = (0.001, 0.002, 0.004, 0.01, 0.016, 0.032, 0.064, 0.1, 0.256, 0.512, 1.0, 2.0, 4.0)
-"""How late the reactor calls what was due, seconds."""
+"""Bucket bounds for reactor scheduling lag, in seconds."""
 
 THRESHOLDS: Final = (0.01, 0.1, 1.0)
-"""Seconds that alerts compare quantiles with."""
+"""The latency thresholds that alerts use, in seconds."""
 
 OUTCOMES: Final = (
     "ok", "rejected", "duplicate", "redirected", "no_leader", "overloaded", "disk_full", "refused", "unknown", "error",
@@ -57,7 +56,7 @@ REJECTIONS: Final = (
 
 
 class Identity(Group):
-    """What does not change while the node runs."""
+    """Static information about the node."""
 
     build: dict[str, str] = info(
         "paxos_build_info", "Versions of this node.", "version", "revision", "python", "twisted"
@@ -68,7 +67,7 @@ class Identity(Group):
 
 
 class Security(Group):
-    """How the node proves who it is."""
+    """The node's TLS certificate."""
 
     certificate_end: float = gauge(
         "paxos_certificate_end_timestamp_seconds",
@@ -77,7 +76,7 @@ class Security(Group):
 
 
 class Leadership(Group):
-    """Who leads, who is suspected, and what a change of leader costs."""
+    """Leader election, failure detection and failover timing."""
 
     is_leader: int = gauge("paxos_is_leader", "1 if this node leads, else 0.", engine=ENGINE)
     known_leader_id: int = gauge(
@@ -112,7 +111,7 @@ class Leadership(Group):
 
 
 class Log(Group):
-    """Deciding and applying."""
+    """Progress of the replicated log and the state machine."""
 
     decided_slot: int = gauge("paxos_decided_slot", "Every slot up to here is decided; -1 before the first.")
     applied_slot: int = gauge("paxos_applied_slot", "Every slot up to here is applied; -1 before the first.")
@@ -146,7 +145,7 @@ class Log(Group):
 
 
 class Clients(Group):
-    """What clients ask and get."""
+    """Client requests and connections."""
 
     client_requests: dict[tuple[str, str], int] = counter(
         "paxos_client_requests_total", "Requests of clients, by how they ended here.", app=APP, op=OPS, outcome=OUTCOMES
@@ -171,14 +170,14 @@ class Clients(Group):
 
 
 class Feeds(Group):
-    """Topics that clients follow: rooms of the chat, auctions."""
+    """Client subscriptions to topics such as chat rooms and auctions."""
 
     feed_followers: int = gauge("paxos_feed_followers", "Topics that clients follow at this node, one for each client.")
     feed_events: int = counter("paxos_feed_events_total", "Events sent to followers.")
 
 
 class Peers(Group):
-    """Links between nodes. Each node tells its own view."""
+    """Peer connections and traffic, as seen by this node."""
 
     messages_sent: dict[tuple[str, str], int] = counter(
         "paxos_messages_sent_total", "Messages sent.", peer=PEERS, type=MESSAGES
@@ -205,7 +204,7 @@ class Peers(Group):
 
 
 class Disk(Group):
-    """The log on disk and its snapshots."""
+    """The write-ahead log and snapshots."""
 
     fsync_duration: Histogram = histogram(
         "paxos_wal_fsync_duration_seconds", "Durable commits of the log (a group of writes each).", FSYNC_BOUNDS
@@ -221,7 +220,7 @@ class Disk(Group):
 
 
 class Process(Group):
-    """The event loop. Beside these stand the process_*, python_gc_* and python_info families of prometheus_client."""
+    """Event loop health. Nodes also export the standard `process_*`, `python_gc_*` and `python_info` metrics."""
 
     reactor_lag: Histogram = histogram(
         "paxos_reactor_lag_seconds", "How late the reactor calls what was due.", LAG_BOUNDS
@@ -250,12 +249,14 @@ GROUPS: tuple[type[Group], ...] = (
     InstanceState,
     *(group_of(application) for application in _applications if application.numbers),
 )
-"""Everything that docs/metrics.md lists. An engine or application that measures something of its own adds its group."""
+"""All groups in the metrics reference, including those of engines and applications."""
 
 
 class Metrics(Identity, Security, Leadership, Log, Clients, Feeds, Peers, Disk, Process):
-    """The numbers of a node, whichever engine and application it runs, registered. Attributes are plain integers,
-    dictionaries and `Histogram`s."""
+    """The metrics that every node exports, whatever its engine and application.
+
+    Creating an instance registers it. Its attributes are plain numbers, dicts and `Histogram` objects.
+    """
 
     def __init__(self, registry: CollectorRegistry, labels: Labels, *, revision: str = "") -> None:
         super().__init__(labels)
@@ -267,17 +268,17 @@ class Metrics(Identity, Security, Leadership, Log, Clients, Feeds, Peers, Disk, 
             twisted=twisted.__version__,
         )
         self.collector = Collector(self)
-        """Parts of the node append their groups, and what is to be called before a scrape."""
+        """The registered collector, to which components add their own groups and pre-scrape callbacks."""
         registry.register(self.collector)
 
 
 def catalogue() -> list[Family]:
-    """Every family of every group, in the order of the documentation."""
+    """Return every metric family, in documentation order."""
     return [family for group in GROUPS for family in group.declared]
 
 
 def document() -> str:
-    """docs/metrics.md."""
+    """Render the metrics reference as Markdown."""
     lines = [
         "# Metrics",
         "",

@@ -1,7 +1,7 @@
-"""A film: what happened in a cluster, message by message, as one page that plays it, forwards and backwards.
+"""Message-level recordings of a cluster, rendered as self-contained HTML pages that replay them.
 
-The page (its sources are in `webui/`) knows no engine: a film brings its own sentences. Times are milliseconds. Columns
-stand instead of rows, and most numbers as differences: 10,000 messages need 100 KB when they are compressed.
+The player (see `webui/`) is engine-agnostic, so a recording includes its own message descriptions. Times are in
+milliseconds. Data is stored in columns, with delta-encoded timestamps: 10,000 messages compress to about 100 KB.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -17,16 +17,16 @@ from paxos_twisted.consensus.registry import ENGINES
 COLUMNS: Final = ("sent", "took", "src", "dst", "kind", "slot", "count", "rnd", "a", "cause", "lost")
 
 CLIENT: Final = 100
-"""Number of the first client, where clients and nodes are numbered together."""
+"""The ID of the first client in the ID space that clients share with nodes."""
 
 LIVE_POLICY: Final = (
     "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; font-src data:; connect-src 'self'"
 )
-"""What a browser lets the live page do."""
+"""The Content-Security-Policy of the live web UI."""
 
 
 class Message(msgspec.Struct):
-    """One message to one node."""
+    """A message from one sender to one receiver."""
 
     sent_ms: int
     src: int
@@ -34,19 +34,19 @@ class Message(msgspec.Struct):
     kind: str
     family: str
     text: str
-    """What it says."""
+    """The human-readable description."""
     slot: int = -1
     count: int = 0
     rnd: int = -1
     cause: int = -1
-    """Number of the message that led to it."""
+    """Index of the message that caused this one, or -1."""
     took_ms: int = -1
-    """On its way; -1: it never came."""
+    """Time in transit, or -1 if the message never arrived."""
     is_lost: bool = True
 
 
 class Vote(msgspec.Struct):
-    """A node has a vote on its disk."""
+    """A durable vote by one node for a run of slots."""
 
     time_ms: int
     node: int
@@ -56,7 +56,7 @@ class Vote(msgspec.Struct):
 
 
 class State(msgspec.Struct, array_like=True):
-    """A node, from this moment on."""
+    """A node's role and progress from `time_ms` until its next state."""
 
     time_ms: int
     node: int
@@ -68,7 +68,7 @@ class State(msgspec.Struct, array_like=True):
 
 
 class Event(msgspec.Struct):
-    """A sentence of the story. `kind`: "fault", "return", or anything."""
+    """An entry in the event list. The player highlights the kinds "fault" and "return" (recovery from a fault)."""
 
     t: int
     node: int
@@ -77,7 +77,7 @@ class Event(msgspec.Struct):
 
 
 class Call(msgspec.Struct):
-    """A request of a client."""
+    """A client request. `ended_ms` is None if it received no reply."""
 
     client: int
     seq: int
@@ -88,7 +88,7 @@ class Call(msgspec.Struct):
 
 
 class Asked(msgspec.Struct):
-    """A call whose answer is part of a proof."""
+    """A client request and its reply, shown as evidence for a checker's verdict."""
 
     t: int
     to: int | None
@@ -98,7 +98,7 @@ class Asked(msgspec.Struct):
 
 
 class Film(msgspec.Struct):
-    """Everything, in the order of time."""
+    """The messages, votes, states, events and requests of a cluster, each in chronological order."""
 
     title: str
     engine: str
@@ -113,23 +113,23 @@ class Film(msgspec.Struct):
     events: list[Event] = []
     calls: list[Call] = []
     links: list[tuple[int, int, int, bool]] = []
-    """From which moment on a node hears a peer, or does not."""
+    """Link changes, as (time, node, peer, whether the node receives from the peer)."""
     claim: str = ""
-    """Of programs that are judged: what became of it. Then nobody knows who leads, and there is no log."""
+    """The checker's verdict on an external program. Such recordings contain no roles and no log."""
     proof: list[Asked] = []
     names: dict[int, str] = {}
-    """What nodes, services and clients are called, where that is not their number. Clients begin with `CLIENT`."""
+    """Display names of nodes, services and clients, by ID. Client IDs start at `FIRST_CLIENT_ID`."""
 
     def page(self) -> str:
-        """The page with this film in it: one file that needs no other, and asks nobody."""
+        """Render a self-contained HTML page that replays this recording offline."""
         return page_with(self.packed())
 
     def live_page(self, nodes: Mapping[NodeId, str], *, has_buttons: bool = False) -> str:
-        """The page for a film that goes on. `nodes`: where to ask each of them for what is new."""
+        """Render a player that polls each node for updates at its URL in `nodes`."""
         return page_with({**self.packed(), "live": nodes, "buttons": has_buttons})
 
     def packed(self) -> dict[str, Any]:
-        """As the page reads it."""
+        """Convert the recording to the columnar format that the player reads."""
         texts: dict[str, int] = {}
         kinds: dict[str, int] = {}
         families: list[tuple[str, str, str]] = []
@@ -188,19 +188,23 @@ class Film(msgspec.Struct):
         }  # fmt: skip
 
     def recorded_page(self, told: Mapping[NodeId, Any], gone: Iterable[NodeId] = ()) -> str:
-        """The page for what the nodes have told once: by node, how many microseconds its clock is ahead, and its
-        `Reels`. Those that are `gone` have told it before they died."""
+        """Render a player for flight recorder data collected from real nodes.
+
+        Args:
+            updates: For each node, its clock offset in microseconds and its `RecordingUpdate`.
+            down_nodes: Nodes that went down after their data was collected.
+        """
         return page_with({**self.packed(), "live": dict.fromkeys(self.nodes, ""), "told": told, "gone": list(gone)})
 
 
 def role_of(engine: Engine, node: NodeId) -> str:
-    """What a film calls it: leader, candidate or follower."""
+    """Return the node's role as shown in recordings: leader, candidate or follower."""
     role = "leader" if engine.leader == node else str(getattr(engine, "role", ""))
     return role if role in ("leader", "candidate") else "follower"
 
 
 def page_with(film: Any) -> str:
-    """The page with this inside, for the script that runs there."""
+    """Render the player with `data` embedded as JSON."""
     template = resources.files(__package__).joinpath("player.html").read_text(encoding="utf-8")
     return template.replace("{}", msgspec.json.encode(film).decode().replace("</", "<\\/"), 1)
 

@@ -1,5 +1,4 @@
-"""What a node tells of its last messages, events and calls: the film of one node, see
-`paxos_twisted.server.flight_recorder`."""
+"""The format in which `paxos_twisted.server.flight_recorder` exports recent messages, events and requests."""
 
 import msgspec
 
@@ -9,42 +8,47 @@ from paxos_twisted.observability.recording import Event
 
 
 class Reel(msgspec.Struct, frozen=True):
-    """What a node has noted in a while. Times are microseconds: of `start` and `end` since 1970, of all others since
-    `start`."""
+    """The activity of one node during an interval.
+
+    Times are in microseconds. `start` and `end` are Unix times; all others are relative to `start`.
+    """
 
     node: int
     start: int
     end: int
     kinds: list[Kind]
     messages: list[tuple[int | str | tuple[NodeId, ...], ...]]
-    """(time, receivers or sender, index of the kind, then its numbers)."""
+    """Rows of (time, receivers or sender, index into `kinds`), followed by that kind's fields."""
     roles: list[tuple[int, str, int, int]]
-    """(time, role, leader, round): how it was at `start`, and each change."""
+    """Rows of (time, role, leader, round): the state at `start`, then each change."""
     decided: list[tuple[int, int]]
-    """(time, adu), whenever it had grown."""
+    """Rows of (time, adu), one for each advance of the decided prefix."""
     events: list[Event]
     calls: list[tuple[int, str, int, int | None]]
-    """(time, client, seq, slot), of some clients. Without a slot: they ask. With one: they are answered, and NO_SLOT
-    means that it took none. Seq -1: they have only connected."""
+    """Rows of (time, client, seq, slot) for a sample of clients.
+
+    The slot is None for a request and set for a reply, where `NO_SLOT` means that the request bypassed the log. A seq
+    of -1 marks a new connection.
+    """
     waiting: list[str]
-    """Those of them that are connected here and wait."""
+    """The sampled clients that are connected to this node and awaiting a reply."""
     answers: int
-    """That clients have got here since the node was started."""
+    """Total replies sent to clients since the node started."""
     clients: int
-    """That are connected here."""
+    """The number of connected clients."""
     gaps: list[tuple[int, int]] = []
-    """(from, to): only in a sample. Messages and quick calls of these times are left out."""
+    """In a downsampled recording, the (start, end) intervals whose messages and fast requests are omitted."""
 
 
 class Reels(msgspec.Struct, frozen=True):
-    """What GET /reels answers."""
+    """A flight recorder's response to a poll."""
 
     now: int
-    """Microseconds since 1970."""
+    """The node's current Unix time, in microseconds."""
     told: int
-    """Everything before is told."""
+    """The Unix time, in microseconds, up to which all activity has been reported."""
     reels: list[Reel]
     trouble: str = ""
-    """What was done to the messages of this node: see `paxos_twisted.admin.ui_actions`."""
+    """The message fault injected on this node, or "". See `paxos_twisted.admin.ui_actions`."""
     story: list[Event] = []
-    """All events that the node remembers, with dates: microseconds since 1970."""
+    """All events that the node retains, with Unix timestamps in microseconds."""

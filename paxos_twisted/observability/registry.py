@@ -15,8 +15,10 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 
 
 class OwnProcess(ProcessCollector):
-    """CPU, memory and descriptors of this process, also where /proc shows processes only (`ProcSubset=pid` in the unit
-    of a deployed node). The original reads there when the machine was started, and without that it shows nothing."""
+    """A process collector that also works under systemd's `ProcSubset=pid`.
+
+    The base class reads the boot time from /proc/stat, and exports nothing if that file is hidden.
+    """
 
     def _boot_time(self) -> float:
         return time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)
@@ -43,7 +45,7 @@ class PortableProcessCollector:
 
 
 def new_registry(proc: str = "/proc") -> CollectorRegistry:
-    """A registry with the metrics of the process, of garbage collection and of the platform."""
+    """Create a registry with the process, garbage collector and platform metrics."""
     disable_created_metrics()  # type: ignore[no-untyped-call]
     registry = CollectorRegistry()
     if hasattr(time, "CLOCK_BOOTTIME"):

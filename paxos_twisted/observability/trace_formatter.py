@@ -1,4 +1,4 @@
-"""What a node says, decides and goes through, line by line, for people who watch: at a live node or a simulated one."""
+"""Human-readable traces of the messages, decisions and events of a live or simulated node."""
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import cache
@@ -18,20 +18,22 @@ from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 COMMANDS_READ_MAX: Final = 100
-"""Of a longer run only the number is told."""
+"""Maximum run length to decode. Longer runs are described only by their command count."""
 
 WORD_MAX: Final = 24
-"""Letters of a value that are shown."""
+"""Maximum number of characters shown for each operation field."""
 
 AnyCommand = Command[Any] | Series[Any] | None
 
 
 class Narrator:
-    """Tells the story of one node.
+    """Converter of one node's activity into trace lines.
 
     Args:
-        now_ns: the time of a line.
-        tell: takes the lines.
+        node: The traced node.
+        state: Supplies the command decoder and the application that describes operations.
+        now_ns: Returns the timestamp for a line.
+        emit: Receives each line.
     """
 
     def __init__(
@@ -43,9 +45,9 @@ class Narrator:
         self._tell = tell
 
     def sent(self, receivers: tuple[NodeId, ...], message: Any) -> None:
-        """A message leaves."""
+        """Trace an outgoing message, unless it is routine traffic such as a heartbeat."""
         is_about_views = type(message) is ViewPart
-        if is_about_views:  # Multi-Paxos, deciding who is primary
+        if is_about_views:  # Unwrap the Multi-Paxos message of the view service.
             message = message.message
         if isinstance(message, DAILY):
             return
@@ -65,17 +67,17 @@ class Narrator:
         )
 
     def applied(self, slot: Slot, commands: Sequence[AnyCommand]) -> None:
-        """Commands were decided, and are applied."""
+        """Trace commands that were decided and applied."""
         what = in_words(self._state.application, commands, len(commands))
         text = f"{slots(slot, len(commands))}: {what}"
         self._add(DECIDED, text, slot=slot, count=len(commands), clients=_clients(commands))
 
     def happened(self, happening: Happening) -> None:
-        """Something happened to the node."""
+        """Trace a node event, unless other lines already convey it."""
         if happening.event in SAID_ANYWAY or (happening.peer == NO_NODE and happening.event == "leader"):
             return
         if happening.event == "suspected" and happening.cause == "link":
-            return  # the link was refused
+            return  # The refused connection has its own line.
         self._add(happening.event, event_sentence(happening, self._node))
 
     def _add(self, kind: str, text: str, **about: Any) -> None:
@@ -89,7 +91,7 @@ class Narrator:
 
 
 def in_words(application: Application, commands: Sequence[AnyCommand], count: int) -> str:
-    """The first command as people say it, and how many more there are."""
+    """Describe a run by its first command and the number of further commands."""
     if not commands:
         return f"{count} commands"
     more = f" and {count - 1} more" if count > 1 else ""
@@ -110,7 +112,7 @@ def _command(application: Application, command: AnyCommand) -> str:
 
 
 def _values(op: msgspec.Struct) -> Iterable[str]:
-    """What an operation is about, without what only programs need, and without defaults."""
+    """Yield an operation's field values, omitting internal fields and defaults."""
     for field in _fields(type(op)):
         value = getattr(op, field.name)
         if field.name in _TECHNICAL or value is None or (not field.required and value == field.default):
@@ -119,11 +121,11 @@ def _values(op: msgspec.Struct) -> Iterable[str]:
 
 
 _fields: Final = cache(msgspec.structs.fields)
-"""It reads annotations each time."""
+"""Cached because `msgspec.structs.fields` evaluates annotations on every call."""
 
 _TECHNICAL: Final = frozenset({"kind", "id", "at"})
 
 
 def _clients(commands: Sequence[AnyCommand]) -> tuple[str, ...]:
-    """The first digits of their ids: enough to tell them apart."""
+    """Return the distinct client IDs of the commands, abbreviated to four hex digits."""
     return tuple(dict.fromkeys(f"{command.client:016x}"[:4] for command in commands if command and command.client >= 0))

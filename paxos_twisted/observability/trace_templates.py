@@ -1,6 +1,6 @@
-"""What nodes say to each other and what happens to them, in sentences for people: for live clusters and simulated ones.
+"""Templates that describe peer messages and node events in live and simulated traces.
 
-A message is said in the first person, as its sender would say it to the receiver.
+Each description is a verb phrase whose implied subject is the sending or observing node.
 """
 
 from collections.abc import Callable
@@ -13,7 +13,7 @@ from paxos_twisted.consensus.node_metadata import Introduction
 from paxos_twisted.consensus.primary_backup import messages as backup
 
 UNSEEN: Final = (state_transfer.Progress, Introduction, *get_args(read_index.ReadingMessage))
-"""Messages that come all the time, and say nothing that anybody wants to see. Films do not have them."""
+"""Housekeeping messages that are omitted from both traces and recordings."""
 
 DAILY: Final = (
     paxos.HeartbeatRequest,
@@ -23,21 +23,21 @@ DAILY: Final = (
     backup.Standing,
     *UNSEEN,
 )
-"""Messages that come all the time, whether anything happens or not. Nobody wants to read them."""
+"""Messages that are too frequent to trace: heartbeats and housekeeping."""
 
 
 def slots(first: int, count: int) -> str:
-    """A run of slots."""
+    """Format a run of slots as "slot 4" or "slots 4 to 7"."""
     return f"slot {first}" if count <= 1 else f"slots {first} to {first + count - 1}"
 
 
 def instance(message: Any) -> str:
-    """An instance of EPaxos: the place of its owner among the nodes, and its number there."""
+    """Format an EPaxos instance as "replica.slot", where replica is the index of its command leader."""
     return f"{message.replica}.{message.slot}"
 
 
 def _after(message: Any) -> str:
-    """What an instance of EPaxos depends on: of each replica the last one that comes before it."""
+    """Format the dependencies of an EPaxos instance, listing the highest instance of each replica."""
     last = [f"{replica}.{slot}" for replica, slot in enumerate(message.deps) if slot >= 0]
     return "after " + (", ".join(last) or "nothing")
 
@@ -132,7 +132,7 @@ SENTENCES: Final[dict[type, str | Callable[[Any], str]]] = {
     state_transfer.SnapshotGone: "I cannot read my snapshot now. Ask somebody else.",
     state_transfer.SlowDown: "Take less from clients: I cannot follow.",
 }
-"""What each kind of message says. `m` is the message."""
+"""A format string or formatting function for each message type. In format strings, `m` is the message."""
 
 
 _PARTS: Final[dict[str, Callable[[Any], str]]] = {
@@ -144,7 +144,7 @@ _PARTS: Final[dict[str, Callable[[Any], str]]] = {
 
 
 class _Parts(dict[str, Any]):
-    """The parts of a sentence, made when it has them."""
+    """Template arguments that are computed only when a template uses them."""
 
     def __missing__(self, name: str) -> str:
         return _PARTS[name](self["m"])
@@ -178,7 +178,7 @@ EVENTS: Final = {
     "forgotten": "has forgotten something, and never takes part again",
     "diverged": "finds that node {peer} has ANOTHER STATE",
 }
-"""What happens to a node, by the words of /events; `leader` has three forms."""
+"""Templates by event name, as used in /events. `describe_event` handles "leader" separately."""
 
 
 CAUSES: Final = {
@@ -187,14 +187,14 @@ CAUSES: Final = {
     "preempted": "there is a higher one",
     "timeout": "no answer in time",
 }
-"""Those that are hard to read as the engines call them."""
+"""Descriptions of the cause codes that are not self-explanatory."""
 
 SAID_ANYWAY: Final = frozenset({"campaign", "phase1", "filled", "first_commit"})
-"""Events that the messages around them tell as well."""
+"""Events that are omitted from traces because the surrounding messages imply them."""
 
 
 class Happened(Protocol):
-    """An event of a node, see `paxos_twisted.observability.event_log.Happening`."""
+    """The fields of a `NodeEvent` that its description needs."""
 
     @property
     def event(self) -> str: ...
@@ -207,7 +207,7 @@ class Happened(Protocol):
 
 
 def event_sentence(event: Happened, node: int) -> str:
-    """What happened to a node. The node is the subject, and left out."""
+    """Describe an event as a verb phrase whose implied subject is `node`."""
     if event.event == "leader":
         if event.peer == node:
             return f"leads, in round {event.rnd}"

@@ -1,4 +1,4 @@
-"""A line of a node's story, as it travels from the node to whoever watches."""
+"""The wire format of message traces."""
 
 from typing import Final
 
@@ -8,39 +8,39 @@ DECIDED: Final = "decided"
 FAULT: Final = "fault"
 CHANGE: Final = "change"
 READ: Final = "read"
-"""Only simulated clusters tell these: what is done to processes and links; to disks, clocks and users; and reads."""
+"""Simulator-only line kinds: `FAULT` for processes and links, `CHANGE` for disks, clocks and users, and `READ`."""
 
 
 class Line(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What a node said, decided or went through."""
+    """One message, decision or event in a node's trace."""
 
     time_ns: int
-    """Since 1970, by the node's clock."""
+    """Unix time on the node's clock, in nanoseconds."""
     node: int
-    """Who speaks, or to whom it happens."""
+    """The node that sent the message or observed the event."""
     kind: str
-    """The message (Prepare, Promise …), the event as /events calls it, DECIDED or FAULT."""
+    """A message type such as "Prepare", an event name from /events, or one of the constants in this module."""
     text: str
-    """For people."""
+    """The human-readable description."""
     to: tuple[int, ...] = ()
-    """Who is spoken to."""
+    """The receivers of the message."""
     replica: int = -1
-    """With EPaxos: of the instance (replica, slot)."""
+    """The replica index of an EPaxos instance, or -1."""
     slot: int = -1
-    """The first slot that it is about; -1: none."""
+    """The first slot that the line refers to, or -1."""
     count: int = 0
     is_open: bool = False
-    """It is about all slots from `slot` on."""
+    """Whether the line covers all slots from `slot` onward, as phase 1 messages do."""
     clients: tuple[str, ...] = ()
-    """Whose commands are in it, by the first digits of their ids."""
+    """Abbreviated IDs of the clients whose commands are involved."""
 
     @property
     def time_ms(self) -> int:
-        """As films count."""
+        """The timestamp in milliseconds, the unit of recordings."""
         return self.time_ns // 1_000_000
 
     def is_about(self, slot: str) -> bool:
-        """Whether it is about a slot; with EPaxos about an instance, such as 0.4."""
+        """Return whether the line refers to a slot, such as "7", or an EPaxos instance, such as "0.4"."""
         replica, _, number = slot.rpartition(".")
         if self.slot < 0 or not number.isdecimal() or str(self.replica) != (replica or "-1"):
             return False
@@ -48,13 +48,13 @@ class Line(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Story(msgspec.Struct, frozen=True):
-    """What a node tells whoever watches it, see `paxos_twisted.server.web.trace_stream`."""
+    """A node's response to a trace poll. See `paxos_twisted.server.web.trace_stream`."""
 
     watch: str = ""
-    """Another one after a restart of the node, or when nobody has watched for a while."""
+    """Identifies the stream. It changes when the node restarts or an idle stream expires."""
     told: int = 0
-    """Lines since the watch began."""
+    """The number of lines produced since the stream started."""
     now_ns: int = 0
-    """When this was told. Everything before it is told."""
+    """The time of the response, up to which the trace is complete."""
     lines: tuple[Line, ...] = ()
-    """The newest of those since the last question."""
+    """The most recent lines produced since the previous poll."""

@@ -1,6 +1,7 @@
-"""What clients and nodes say to each other, after the handshake. `docs/wire.md` describes it byte by byte.
+"""Messages exchanged by clients and nodes after the handshake.
 
-A request is a `paxos_twisted.protocol.command.Command` of the cluster's application. Everything else is here.
+Requests that go into the log are defined in `paxos_twisted.protocol.command`. The wire protocol reference describes the
+encoding byte by byte.
 """
 
 from collections.abc import Sequence
@@ -22,47 +23,50 @@ Key = Annotated[ClientId, Meta(ge=0)]
 
 
 class Answer(msgspec.Struct, Generic[Result], array_like=True, tag=2, frozen=True, gc=False):
-    """The command was decided and applied; this is its result (also when the result says "not enough funds")."""
+    """The result of a decided and applied command, including application errors such as insufficient funds."""
 
     client: Key
     seq: int
     result: Result
-    """The application's result, e.g. `paxos_twisted.apps.bank.state_machine.BankResult`."""
+    """The application's result, of type `Application.result_type`."""
 
 
 class Answers(msgspec.Struct, Generic[Told], array_like=True, tag=12, frozen=True, gc=False):
-    """The same for a series: what there is to say of each of its operations, in their order."""
+    """The results of an `OpBatch`, in operation order."""
 
     client: Key
     seq: int
     result: tuple[Told, ...]
-    """See `paxos_twisted.statemachine.application.Packed.results`."""
+    """One compact result per operation. See `PackedOps.expand_results`."""
 
 
 class Refused(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False):
-    """This request was not applied. `reason` says whether repeating it makes sense."""
+    """A reply stating that the request was not applied."""
 
     client: Key
     seq: int
     reason: str
-    """One word: overloaded, disk-full (repeat later, same seq); one of FINAL_REFUSALS."""
+    """Error code: "overloaded" or "disk-full" (retry later with the same `seq`), or one of `FINAL_REJECTIONS`."""
     text: str
-    """The same for people."""
+    """Human-readable explanation."""
 
 
 class Redirect(msgspec.Struct, array_like=True, tag=4, frozen=True, gc=False):
-    """Another node leads. Not applied by us; repeat it there with the same seq. seq 0: said on connecting. After a
-    change of members it may be the same node."""
+    """An instruction to retry the request at the leader, with the same `seq`.
+
+    This node did not apply the request. A redirect with `seq` 0 is sent on connecting. After a membership change, a
+    node may redirect to itself.
+    """
 
     client: Key
     seq: int
     leader: NodeId
     address: str
-    """host:port of that node."""
+    """The leader's `host:port`."""
 
 
 class NoLeader(msgspec.Struct, array_like=True, tag=5, frozen=True, gc=False):
-    """No leader is known now (an election runs, or no majority is up). Try again, here or elsewhere, after a while."""
+    """A reply sent during an election or without a quorum. The client should retry at any node after a delay."""
 
     client: Key
     seq: int
@@ -71,7 +75,10 @@ class NoLeader(msgspec.Struct, array_like=True, tag=5, frozen=True, gc=False):
 
 
 class Unknown(msgspec.Struct, array_like=True, tag=6, frozen=True, gc=False):
-    """The leader was deposed after proposing this request: it may or may not be applied. Repeat it, same seq."""
+    """A reply sent when the leader was deposed after proposing the request.
+
+    The request may or may not be applied. The client should retry it with the same `seq`.
+    """
 
     client: Key
     seq: int
@@ -79,7 +86,7 @@ class Unknown(msgspec.Struct, array_like=True, tag=6, frozen=True, gc=False):
 
 
 class ProtocolError(msgspec.Struct, array_like=True, tag=7, frozen=True, gc=False):
-    """What was wrong with the last frame. The connection is closed behind it."""
+    """A report that the last frame was invalid. The node closes the connection after sending it."""
 
     text: str
 
@@ -97,51 +104,53 @@ REFUSALS: Final = {
     "failed": "the application has failed at this operation; nothing was changed",
     "forbidden": "you may not do this",
 }
-"""What `paxos_twisted.protocol.command.Refusal` means. The replicated state holds no sentences."""
+"""Human-readable message for each `Rejection.reason`. The replicated state stores only the codes."""
 
 FINAL_REFUSALS = frozenset(REFUSALS)
-"""Reasons of `Refused` for which repeating the request cannot help."""
+"""Values of `RequestRejected.reason` for which a retry cannot succeed."""
 
 
 class Follow(msgspec.Struct, array_like=True, tag=8, frozen=True, gc=False):
-    """Tell me the events of a topic from position `start` on, now and as they come; sent by clients.
+    """A client's request for the past and future events of a topic, from position `start`.
 
-    It is answered by at least one `Events`, so it also asks whether the node is still there. The topic is followed
-    until the connection ends; following it again only moves the position.
+    The node replies with at least one `Events` message, so this also works as a liveness probe. The subscription ends
+    with the connection. Subscribing again only changes the position.
     """
 
     topic: Annotated[str, Meta(max_length=FEED_TOPIC_CHARACTERS_MAX)]
     start: int
-    """Negative: counted from the end; -10 are the last ten and what comes behind them."""
+    """Position of the first event. Negative values count from the end: -10 starts with the last ten."""
 
 
 class Unfollow(msgspec.Struct, array_like=True, tag=9, frozen=True, gc=False):
-    """No more of this topic; sent by clients. Events that are on their way still arrive."""
+    """A client's request to cancel a subscription. Events already in flight still arrive."""
 
     topic: Annotated[str, Meta(max_length=FEED_TOPIC_CHARACTERS_MAX)]
 
 
 class Events(msgspec.Struct, Generic[Event], array_like=True, tag=10, frozen=True):
-    """The next events of a topic that is followed over this connection."""
+    """Consecutive events of a subscribed topic."""
 
     topic: str
     first: int
-    """Position of the first one."""
+    """Position of the first event in this message."""
     kept: int
-    """Position of the oldest event that the node still has. Beyond what was to come: what is between is forgotten."""
+    """Position of the oldest retained event. If it is past the expected position, the subscriber missed events."""
     events: tuple[Event, ...]
-    """Empty when there are none yet behind `first`."""
+    """The events, or an empty tuple if there are none from `first` onward."""
 
 
 class Bundle(msgspec.Struct, Generic[Op], array_like=True, tag=13, frozen=True, gc=False, forbid_unknown_fields=True):
-    """Several commands in one frame, of any sessions; sent by clients. Each is decided and answered for itself: a frame
-    and a decoder's call for each would only cost both sides time."""
+    """Commands from any number of sessions, sent in one frame to reduce framing and decoding overhead.
+
+    Each command is decided and answered independently.
+    """
 
     commands: Annotated[tuple[Command[Op], ...], Meta(min_length=1, max_length=BUNDLE_MAX)]
 
 
 class Read(msgspec.Struct, Generic[Op], array_like=True, frozen=True, gc=False, forbid_unknown_fields=True):
-    """A question that changes nothing, so it may come again at will. `seq` only tells a client's answers apart."""
+    """A read-only operation, which is always safe to retry. `seq` only matches the reply to the request."""
 
     client: Key
     seq: int
@@ -153,28 +162,33 @@ AT_LEADER: Final = -2
 
 
 class Reads(msgspec.Struct, Generic[Op], array_like=True, tag=15, frozen=True, gc=False, forbid_unknown_fields=True):
-    """Reads that take no slot of the log; sent by clients to any node. Each is answered for itself."""
+    """Reads that bypass the log. They can be sent to any node, and each is answered independently."""
 
     age_ms: Annotated[int, Meta(ge=AT_LEADER)]
-    """0: the answer has everything that was answered to anybody before. Otherwise it may lack what is younger than
-    this; ANY_AGE: whatever the node has. AT_LEADER: as 0, but a node that does not lead sends the client on."""
+    """Maximum staleness in milliseconds, or 0 for linearizable reads.
+
+    `ANY_STALENESS` accepts the node's current state. `LEADER_ONLY` is linearizable and makes a follower redirect the
+    client.
+    """
     reads: Annotated[tuple[Read[Op], ...], Meta(min_length=1, max_length=BUNDLE_MAX)]
 
 
 class AnswerBundle(msgspec.Struct, Generic[Result], array_like=True, tag=14, frozen=True, gc=False):
-    """Several answers in one frame, for who has sent a `Bundle`. Without any, for whoever waits for long: what was
-    asked here is being worked on, there is no need to ask again."""
+    """Several replies in one frame, for a client that has sent a `RequestBatch`.
+
+    An empty batch is a busy keepalive: the node is still processing the client's requests, so no retry is needed.
+    """
 
     answers: tuple[Answer[Result], ...]
 
 
 class Members(msgspec.Struct, array_like=True, tag=16, frozen=True, gc=False):
-    """Where the cluster is, once its members have changed: said behind the welcome, and at each change."""
+    """The current membership, sent at each change and, once there has been a change, after the handshake."""
 
     addresses: Annotated[tuple[str, ...], Meta(max_length=NODES_MAX)]
-    """host:port of each member."""
+    """The `host:port` of each member."""
     revoked: tuple[Annotated[int, Meta(ge=1, le=NODE_ID_MAX)], ...] = ()
-    """The nodes whose certificates were taken back: believe them no more, once two nodes have said so."""
+    """Nodes with revoked certificates. A client stops trusting a node once two nodes have listed it."""
 
 
 _BUNDLE = b"\x92\x0d"
@@ -182,10 +196,10 @@ _LIST_HEADS = {0xDC: 3, 0xDD: 5}
 
 
 def body_of(payload: bytes) -> Run:
-    """The commands of an encoded `Bundle`, one behind the other.
+    """Return the concatenated commands of an encoded `RequestBatch`.
 
     Raises:
-        ValueError: it begins with other bytes than `docs/wire.md` says, though they mean the same.
+        ValueError: The batch's header is not in the canonical msgpack encoding.
     """
     if payload[:2] != _BUNDLE:
         raise ValueError("a Bundle must begin with the bytes 92 0d")
@@ -193,17 +207,17 @@ def body_of(payload: bytes) -> Run:
 
 
 def bundle_of(raws: Sequence[bytes]) -> bytes:
-    """A `Bundle` of encoded commands."""
+    """Encode a `RequestBatch` from already encoded commands."""
     return _BUNDLE + array_of(b"".join(raws), len(raws))
 
 
 def reads_of(age_ms: int, raws: Sequence[bytes]) -> bytes:
-    """`Reads` of encoded ones."""
+    """Encode a `ReadRequestBatch` from already encoded reads."""
     return b"\x93\x0f" + msgspec.msgpack.encode(age_ms) + array_of(b"".join(raws), len(raws))
 
 
 def refused(client: ClientId, seq: int, refusal: Refusal) -> Refused:
-    """The reply that tells a refusal by the replicated state."""
+    """Build the reply for a command that the state machine rejected."""
     text = REFUSALS[refusal.reason]
     if refusal.rights:
         text += f": it needs the right {' and '.join(map(repr, refusal.rights))}"
@@ -211,7 +225,7 @@ def refused(client: ClientId, seq: int, refusal: Refusal) -> Refused:
 
 
 def reply_to(command: Command[Any] | Series[Any], result: Any) -> Reply:
-    """The reply that tells the result of a command that was applied, see `ReplicatedState.apply`."""
+    """Build the reply for a result returned by `ReplicatedState.apply`."""
     client, seq = command.client, command.seq
     if type(result) is Refusal:
         return refused(client, seq, result)

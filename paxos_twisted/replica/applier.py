@@ -1,4 +1,4 @@
-"""Decided commands get into the state, and their results to clients and followers."""
+"""Application of decided commands to the state, and delivery of their results."""
 
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
@@ -12,18 +12,18 @@ if TYPE_CHECKING:
 
 
 class Applier:
-    """Applies in each turn no more than others can wait for."""
+    """Executor that applies decided commands within a per-turn cost budget."""
 
     def __init__(self, driver: "Driver", feeds: Feeds | None, meter: Meter | None, clock: Callable[[], float]) -> None:
         self.price_left = 0
-        """Of what may be applied in this turn."""
+        """Cost that may still be applied in this reactor turn."""
         self.feeds = feeds
         self._driver = driver
         self._meter = meter
         self._clock = clock
 
     def apply(self) -> None:
-        """Apply what is decided, as far as its price allows in this turn, or its bytes would fill the memory."""
+        """Apply queued commands until the budget is spent and the queue is within its memory limit."""
         driver = self._driver
         backlog, meter = driver.backlog, self._meter
         if driver.state.seal is not None:
@@ -40,13 +40,13 @@ class Applier:
                 meter.on_apply(self._clock() - start)
             self._tell_applied(slot, commands[: len(results)], results)
             if driver.state.seal is not None:
-                backlog.clear()  # all that is void; clients will repeat it
+                backlog.clear()  # Commands after a reconfiguration are ignored; clients retry them.
                 driver.end_epoch(driver.state.seal)
                 return
             backlog.due()
 
     def _tell_applied(self, slot: Slot, commands: Sequence[Entry], results: Sequence[Any]) -> None:
-        """Tell whoever wants to know what was applied. Whatever goes wrong there, clients get their answers."""
+        """Notify observers, subscribers and clients. A failing observer does not prevent the replies."""
         driver = self._driver
         self.tell_failures()
         if driver.on_applied is not None:
@@ -56,7 +56,7 @@ class Applier:
         driver.clients.answer(commands, results)
 
     def tell_failures(self) -> None:
-        """Those that the state has contained."""
+        """Emit an event for each application exception that the state machine has caught."""
         driver = self._driver
         failures = driver.state.failures
         if failures:

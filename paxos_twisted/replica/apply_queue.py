@@ -1,7 +1,7 @@
-"""What is decided and not yet applied: given out in portions of a bounded price, so that a turn never takes long.
+"""Queue of decided commands, dequeued in batches of bounded cost to keep reactor turns short.
 
-A run may hold thousands of commands that each take a millisecond, and after a restart there are thousands of runs. The
-order is all that matters to the state; when a command is applied is this node's own business.
+A run can contain thousands of commands that take a millisecond each, and a restart can replay thousands of runs.
+Deferring them is safe because the state depends only on their order.
 """
 
 from collections import deque
@@ -18,34 +18,42 @@ Commands = Sequence[Command[Any] | Series[Any] | None]
 
 
 def series_price(series: Series[Any]) -> int:
-    """What a series costs."""
+    """Return the cost of applying an operation batch."""
     return 1 + len(series.ops) // SERIES_PER_PRICE
 
 
 class Backlog:
-    """Decided runs in the order of their slots, without gaps."""
+    """Decided but unapplied runs, in slot order and without gaps."""
 
     def __init__(self, application: Application, decode: Callable[[DecidedRun], Commands]) -> None:
         self.commands = 0
-        """How many are here."""
+        """Number of queued commands."""
         self.bytes = 0
-        """The same in bytes. Those of a run count until all of it is given out."""
+        """Total size of the queued runs. A run counts in full until its last command is dequeued."""
         self._price = pricing(application)
         self._decode = decode
         self._runs: deque[tuple[DecidedRun, Commands | None]] = deque()
-        self._rest: tuple[Slot, Commands] | None = None  # of the first run, of which a part was given out
-        self._marks: deque[tuple[int, Callable[[], None]]] = deque()  # (commands given out before, what to do then)
+        self._rest: tuple[Slot, Commands] | None = None  # Remainder of a partially dequeued run.
+        self._marks: deque[tuple[int, Callable[[], None]]] = deque()  # (dequeued count, callback)
         self._taken = 0
 
     def add(self, run: DecidedRun, commands: Commands | None) -> None:
-        """The next run; with its commands, if somebody has decoded them."""
+        """Append a run, with its decoded commands if they are available."""
         self._runs.append((run, commands))
         self.commands += run.count
         self.bytes += len(run.body)
 
     def take(self, price_max: int, *, is_first: bool = True) -> tuple[Slot, Commands, int]:
-        """The next commands of one run, their first slot, and their price: at most `price_max`. The first one in a turn
-        is given out whatever it costs; a later one that costs more waits, so that those before it are answered."""
+        """Dequeue commands from the first run, up to a total cost of `max_cost`.
+
+        Args:
+            max_cost: The remaining budget.
+            is_first: Whether this is the turn's first batch. If so, one command is returned even if it exceeds the
+                budget. Otherwise it waits, so that earlier replies are sent first.
+
+        Returns:
+            The first slot, the commands and their total cost.
+        """
         if self._rest is None:
             run, known = self._runs[0]
             slot, commands = run.slot, self._decode(run) if known is None else known
@@ -63,24 +71,24 @@ class Backlog:
         return slot, commands, price
 
     def once_applied(self, action: Callable[[], None]) -> None:
-        """Do `action` when what is here now is applied, before anything else is."""
+        """Call `callback` after the currently queued commands are applied, and before any later command."""
         self._marks.append((self._taken + self.commands, action))
         self.due()
 
     def due(self) -> None:
-        """Do what has waited for what was given out. To be called when that is applied."""
+        """Run the callbacks that are due. Call this after applying the dequeued commands."""
         while self._marks and self._marks[0][0] <= self._taken:
             self._marks.popleft()[1]()
 
     def clear(self) -> None:
-        """The state was replaced by one that has all this."""
+        """Discard all queued runs and callbacks."""
         self._runs.clear()
         self._marks.clear()
         self._rest = None
         self.commands = self.bytes = 0
 
     def _cut(self, commands: Commands, price_max: int, is_first: bool) -> tuple[int, int]:
-        """How many of the commands may be applied at once, and what they cost."""
+        """Return the length and cost of the longest prefix that may be applied now."""
         price_of = self._price
         if price_of is None and len(commands) <= price_max:
             return len(commands), len(commands)

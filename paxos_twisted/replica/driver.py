@@ -1,8 +1,10 @@
-"""The driver: the only caller of the engine. It runs the order "start the write, send what needs none; once durable,
-release what waited; apply what is decided; reply", once per reactor turn.
+"""The driver, which feeds inputs to the consensus engine and acts on its output.
 
-Pure Python: the Twisted node (`paxos_twisted.server.service`) and the simulator (`paxos_twisted_lab.simulator.node`)
-are its two shells, so what is simulated is what is shipped.
+Once per reactor turn, it starts the disk write, sends the messages that do not depend on it, releases messages whose
+writes have become durable, applies decided commands and replies to clients.
+
+The driver does no I/O itself. It is hosted by both the Twisted node (`paxos_twisted.server.service`) and the simulator
+(`paxos_twisted_lab.simulator.node`), so the simulator runs production code.
 """
 
 import secrets
@@ -43,38 +45,47 @@ PREPARE_TTL_MS = 10_000
 """Time after the last request at which the preparation for a membership change expires."""
 
 TICK_MS = 20
-"""Time between two calls of `on_tick`."""
+"""Interval between calls to `on_tick`."""
 
 SLOW_MS = 3 * TICK_MS
-"""After a SlowDown clients are slowed for so long. While it is needed there is one each tick."""
+"""Duration of the backpressure from one `Throttle` message. The sender repeats it every tick as needed."""
 
 NEW = Standing()
-"""Of a node that has never taken part."""
+"""Metadata of a node that has never participated."""
 
 
 def _nothing(*_: object) -> None:
-    """Nobody wants to know."""
+    pass
 
 
 class Driver:
-    """One node, without its sockets, files and clocks.
+    """The logic of one node, independent of sockets, files and clocks.
 
     Args:
-        node: this node.
-        engine: its engine, restored from the log.
-        state: the replicated state, as the durable snapshot has it.
-        disk, network, clients, shell: the world.
-        addresses: client address (host:port) of each node.
-        snapshot_every: take a snapshot after this many slots.
-        snapshot: the durable snapshot, if any.
-        floor: the log may lack the slots up to this one.
-        last_record: number of the last record in the log.
-        identity, place, standing, goes_on, obstacle: see `paxos_twisted.replica.join_guard`.
-        word: makes random words.
-        meter: counts durations, measured by `clock` (seconds, monotonic). Only the pace of snapshots depends on it.
-        time: the wall clock for what this node proposes; needed by applications with stamps or deadlines.
-        feeds: tells followers what was applied.
-        on_applied: is told every run of commands that was applied, with its first slot.
+        node: This node's ID.
+        engine: The consensus engine, restored from the log.
+        state: The replicated state, restored from the durable snapshot.
+        disk: Storage for the log and snapshots.
+        network: Transport to peers.
+        clients: Destination for replies to clients.
+        host: The runtime that schedules the driver.
+        addresses: The client address (`host:port`) of each member.
+        snapshot_interval_slots: Number of slots between snapshots.
+        snapshot: The durable snapshot, if any.
+        floor: Highest slot that may have been compacted out of the log.
+        last_record: Sequence number of the last record in the log.
+        storage_id: Random ID of the data directory.
+        file_id: File system identity of the database, or "" if unavailable.
+        metadata: The node metadata stored in the data directory.
+        is_epoch_transition: True if this process wrote `metadata` while switching epochs, False after a restart.
+        bootstrap_blocker: Returns the reason a new cluster cannot bootstrap yet, or "" if it can.
+        make_nonce: Returns a random hex string.
+        metrics: Receives latency measurements.
+        clock: Returns monotonic time in seconds.
+        time: Source of wall-clock time for proposals. Required if the application uses timestamps or deadlines.
+        subscriptions: Delivers events to subscribed clients.
+        on_applied: Called with the first slot and the commands of each applied run.
+        limits: Resource limits.
     """
 
     def __init__(
@@ -113,14 +124,14 @@ class Driver:
         self.shell = shell
         self.addresses = addresses
         self.message_type: Any = engine.message_type | TransferMessage | ReadingMessage
-        """All messages between nodes, for the codec."""
+        """Union of all peer message types, for the codec."""
         own_part: OwnPart | None = cast(OwnPart, engine) if hasattr(engine, "snapshot_part") else None
         self.is_ordered = own_part is None
-        """All replicas apply all commands in one order."""
+        """Whether all replicas apply commands in the same total order."""
         self._own_part = own_part
         self._first_applied = state.applied
         self.backlog = Backlog(state.application, self._decode)
-        """What the engine has given out and the state does not have yet."""
+        """Decided commands that have not been applied yet."""
         self.writes = Writes(disk, last_record, shell.flush_soon, limits)
         self.now_ms = 0
         self._other_peers = tuple(sorted(other for other in addresses if other != node))
@@ -164,7 +175,8 @@ class Driver:
         self._prepare_slot = NO_SLOT  # Last applied slot when the current preparation started.
         self._prepare_until_ms = 0
         self.disk_state = DiskState.GOOD
-        self._held: deque[tuple[int, tuple[NodeId, ...], Any]] = deque()  # messages that wait for an engine write
+        # Messages waiting for a write to become durable.
+        self._held: deque[tuple[int, tuple[NodeId, ...], Any]] = deque()
         self._meter = meter
         self._clock = clock
         self._time = time if time is not None and (time.stamps or time.has_deadlines) else None
@@ -189,7 +201,8 @@ class Driver:
             writes=self.writes,
             snapshots=self.snapshots,
             reads=self.reads,
-            price_max=limits.price_open if self.is_ordered else limits.price_open // len(addresses),  # all take some
+            # Without a leader, the replicas share the budget.
+            price_max=limits.price_open if self.is_ordered else limits.price_open // len(addresses),
             limits=limits,
             clock=clock,
             soon=shell.flush_soon,
@@ -204,12 +217,12 @@ class Driver:
     # Inputs
 
     def on_message(self, src: NodeId, message: Any) -> None:
-        """Take a message from peer `src`."""
+        """Dispatch a message from peer `src`."""
         handler = self._handlers.get(type(message))
         if type(message) is Introduction:
             self.participation.on_introduction(message)
         elif not self.participation.takes_part:
-            if type(message) is Progress:  # who comes into a cluster had better know what date it is before it may lead
+            if type(message) is Progress:  # A joining node needs the cluster time before it can lead.
                 self.reports.hear_date(message)
             return
         elif handler is None:
@@ -219,15 +232,15 @@ class Driver:
         self.shell.flush_soon()
 
     def on_requests(self, body: Run, commands: Sequence[Command[Any]], price: int = 0) -> None:
-        """Take the commands that came at once, and their bytes. `price`: of all; 0: they are ordinary ones."""
+        """Handle commands that arrived together. `cost` is their total cost, or 0 for one unit each."""
         self.reception.on_requests(body, commands, price)
 
     def on_request(self, raw: bytes, command: Command[Any] | Series[Any]) -> None:
-        """Take a client's command. `raw`: its bytes, exactly as they came."""
+        """Handle one client command, whose original encoding is `raw`."""
         self.reception.on_request(raw, command)
 
     def on_reads(self, asked: Asked) -> None:
-        """Take reads that need no slot."""
+        """Handle reads that bypass the log."""
         if self.participation.takes_part:
             self.reads.take(asked)
             self.shell.flush_soon()
@@ -235,7 +248,7 @@ class Driver:
             asked.turn_away(self.reception.direction)
 
     def on_persisted(self, write_no: int) -> None:
-        """All writes up to `write_no` are durable."""
+        """Release the messages and callbacks that were waiting for writes up to `write_no`."""
         if self.writes.on_persisted(write_no):
             if self._release_held():
                 self.shell.hurry(is_write_awaited=False)
@@ -245,7 +258,7 @@ class Driver:
         self.shell.flush_soon()
 
     def on_tick(self, now_ms: int) -> None:
-        """Time, in milliseconds of a monotonic clock; every TICK_MS."""
+        """Advance timers to the monotonic time `now_ms`. The host calls this every `TICK_MS`."""
         self.now_ms = self.tail.learners.now_ms = now_ms
         self.intake.on_tick(now_ms)
         self.participation.on_tick(now_ms)
@@ -268,41 +281,40 @@ class Driver:
         self.shell.flush_soon()
 
     def on_link(self, node: NodeId, state: LinkState) -> None:
-        """The connection to `node` changed."""
+        """Handle a state change of the connection to `node`."""
         self.participation.on_link(node, state)
         if state is LinkState.UP:
-            self.reports.soon()  # whoever comes needs to know what date it is
+            self.reports.soon()  # A newly connected peer needs this node's clock reading.
         self.shell.flush_soon()
 
     def on_disk(self, state: DiskState) -> None:
-        """The disk changed."""
+        """Handle a change of the disk state."""
         self.disk_state = state
         self.participation.on_disk(state)
         self._tell_disk()
         self.shell.flush_soon()
 
-    # What the shell asks
+    # Queries and requests from the host
 
     @property
     def leader(self) -> NodeId:
-        """The node that takes commands; NO_NODE when none is known."""
+        """The node that accepts commands, or `NO_NODE` if it is unknown."""
         return self.engine.leader if self.participation.takes_part else NO_NODE
 
     @property
     def takes_commands(self) -> bool:
-        """Clients are served here, now."""
+        """Whether this node currently accepts client commands."""
         return self.engine.takes_commands and self.participation.takes_part
 
     def coverage(self) -> str:
-        """Names the set of commands that was applied, where the number of them does not say which; else empty."""
+        """Return an identifier of the set of applied commands, or "" if the applied slot determines it."""
         if self._own_part is None:
             return ""
         return self._own_part.coverage() if not self.backlog.commands else f"node {self.node} is applying"
 
     @property
     def lack(self) -> str:
-        """Why this node is not ready, as a clause; empty: clients can be served here or be sent to whoever serves them,
-        and this node is where a majority is."""
+        """The reason this node is not ready, or "" if it is caught up and can serve or redirect clients."""
         if not self.participation.takes_part:
             return self.participation.problem()
         if self.engine.lack:
@@ -315,7 +327,7 @@ class Driver:
         return f"{count} decided commands are still to be applied" if count > self.limits.price_open else ""
 
     def status(self) -> dict[str, Any]:
-        """What the engine and the state say of themselves, for /status."""
+        """Return the engine and state machine fields of the /status response."""
         engine, state, snapshot = self.engine, self.state, self.snapshots.newest
         return {
             "engine": engine.name,
@@ -336,15 +348,15 @@ class Driver:
         }
 
     def contain(self, place: str, call: Callable[..., object], *about: object) -> None:
-        """Call what reads the application's state and changes nothing: an exception in it ends no node."""
+        """Call a function that does not modify the state, reporting exceptions instead of stopping the node."""
         try:
             call(*about)
         except Exception as error:
             self.shell.on_event(ApplicationFailed(place, failure_text(error, about)))
 
     def photograph(self, then: Callable[[Picture], None]) -> None:
-        """Take a picture with which another node can go on: it has the engine's own part."""
-        part = self.state.engine_part  # who has taken no part has what the snapshot had
+        """Pass `callback` a snapshot builder, including engine state, once the queued commands are applied."""
+        part = self.state.engine_part  # Still current if the engine has not run since the snapshot.
         if self._own_part is not None and (self.participation.takes_part or self.state.applied != self._first_applied):
             part = self._own_part.snapshot_part()
 
@@ -375,9 +387,11 @@ class Driver:
         return is_unchanged or not has_space or (base is not None and base >= self._prepare_slot)
 
     def seal(self, seats: tuple[Seat, ...], format_no: int = NEWEST, then: Callable[[], None] = _nothing) -> None:
-        """Propose that the state goes to other members, or goes on in another format. The seal goes with the next
-        commands; `then` is called at that moment. Until it is decided, or another node leads, reads wait: this leader
-        may be the last to hear that it leads no more."""
+        """Propose a new membership or cluster format version.
+
+        The command is piggybacked on the next run, at which point `on_proposed` is called. This node then serves no
+        linearizable reads for the rest of its round, because it may be the last to learn that the epoch has ended.
+        """
 
         def add() -> None:
             if self.engine.takes_commands:
@@ -389,13 +403,13 @@ class Driver:
                 self.intake.add(msgspec.msgpack.encode(seal), [cast(Entry, seal)])
                 then()
 
-        if self.intake.add_last is not None:  # who has asked first comes first
+        if self.intake.add_last is not None:  # Propose an earlier reconfiguration first.
             self.intake.propose()
         self.intake.add_last = add
         self.shell.flush_soon()
 
     def _heirs(self, seats: tuple[Seat, ...]) -> list[NodeId]:
-        """Who may lead the next members, the first one first: this node, and the others that are there and stay."""
+        """Return the reachable members that remain in the next epoch, in order of preference as leader."""
         if not self.is_ordered:
             return []
         participation = self.participation
@@ -404,36 +418,37 @@ class Driver:
         return [node for node in there if node in staying]
 
     def change_users(self, change: UserChange, on_done: Callable[[Outcome], object]) -> None:
-        """Propose it. `on_done` is told what has become of it when it is applied here; never, if it gets lost."""
+        """Propose a user change. `on_done` receives the outcome, and is never called if the proposal is lost."""
         self.state.users.waiting[change.word] = on_done
         self.intake.propose()
         self.engine.on_propose(Batch(msgspec.msgpack.encode(change), 1))
         self.shell.flush_soon()
 
     def stop(self) -> None:
-        """Clean stop: hand leadership over. The shell flushes, and closes the disk when all writes are durable."""
+        """Begin a graceful shutdown by resigning. The host then flushes and waits for pending writes."""
         self.engine.resign("stopping")
         self.shell.flush_soon()
 
     def _on_peer(self, node: NodeId, state: LinkState) -> None:
         self.engine.on_link(node, state)
         if state is LinkState.UP and self.state.epoch and self.now_ms:
-            self.engine.on_tick(self.now_ms)  # clients may wait for the first election of the epoch
+            self.engine.on_tick(self.now_ms)  # Clients may be waiting for the epoch's first election.
 
     def _on_slow_down(self, _: SlowDown) -> None:
         if self.reports.may_grow:
             self.intake.slow_down(SLOW_MS)
-        else:  # it may take seconds, and reads should go on
+        # This can last seconds, so reject commands instead of pausing connections, which would block reads.
+        else:
             self.reception.refuses_until_ms = self.now_ms + SLOW_MS
 
     def _tell_disk(self) -> None:
-        """A disk that falls behind without end counts as full until it has caught up: no votes, no proposals."""
+        """Report the disk state to the engine. A backlogged disk counts as full, which stops votes and proposals."""
         self.engine.on_disk(DiskState.FULL if self.writes.is_behind() else self.disk_state)
 
-    # The turn
+    # End-of-turn processing
 
     def flush(self) -> None:
-        """Do everything this turn's inputs have led to, but apply no more than others can wait for."""
+        """Process the effects of this turn's inputs, applying commands up to the per-turn budget."""
         if not self.participation.takes_part or self.participation.awaits_first_peer:
             self.writes.submit((), 0)
             return
@@ -441,8 +456,8 @@ class Driver:
         self.intake.flush()
         out = self.engine.take_output(at_once=True)
         self._carry_out(out)
-        # What is put off waits for the flush that sends what waits for this write: while we are busy with it, nobody
-        # sees that the write is durable.
+        # If messages are waiting for this write, leave deferred work for the flush that sends them. Doing it now would
+        # delay noticing that the write is durable.
         if out.is_partial and not out.sends_after:
             self._carry_out(self.engine.take_output())
         self.reads.flush(max(self.applier.price_left, self.limits.price_at_once // 4))
@@ -453,7 +468,7 @@ class Driver:
             self.shell.flush_soon()
 
     def _settle(self) -> None:
-        """The same, and leave nothing with the engine."""
+        """Flush, and also process any output that the engine has deferred."""
         self.flush()
         self._carry_out(self.engine.take_output())
 
@@ -476,7 +491,7 @@ class Driver:
             backlog.add(run, decoded[0])
             if meter is not None:
                 meter.on_commit(self._clock() - decoded[1])
-        if backlog.commands or out.is_partial:  # the rest may take a while
+        if backlog.commands or out.is_partial:  # Start I/O first, because the remaining work may be slow.
             self.shell.hurry(is_write_awaited=bool(out.sends_after))
             self.applier.apply()
         for returned in out.returned:
@@ -489,7 +504,7 @@ class Driver:
             self.snapshots.take_soon()
 
     def _release_held(self) -> bool:
-        """Send what has waited for writes that are durable now; whether there was anything."""
+        """Send the messages whose writes are now durable, and return whether there were any."""
         held, durable = self._held, self.writes.engine_no
         if not held or held[0][0] > durable:
             return False
@@ -506,16 +521,17 @@ class Driver:
             raise
 
     def end_epoch(self, seal: Seal) -> None:
-        """A seal was applied."""
-        self.engine.on_tick(self.now_ms)  # with these two the others hear now how far all is decided
+        """Shut down the engine and notify the host after a reconfiguration has been applied."""
+        # Ticking and resigning announce the final decisions to peers immediately.
+        self.engine.on_tick(self.now_ms)
         self.engine.resign("sealed")
         out = self.engine.take_output()
-        out.returned.clear()  # they are void; the shell tells their clients where to ask again
+        out.returned.clear()  # The host redirects these clients to the next epoch.
         self._carry_out(out)
         self.shell.on_sealed(seal)
 
     def _on_installed(self) -> None:
-        """The state was replaced by one that has everything that was given out here."""
+        """Reset the components that depend on the state after a snapshot has replaced it."""
         self.backlog.clear()
         self.tail.begin(self.state.applied)
         if self.applier.feeds is not None:

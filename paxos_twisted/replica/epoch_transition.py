@@ -1,9 +1,11 @@
-"""From one epoch to the next, for a node that has applied the seal. [docs/engines.md, "How members change"]
+"""The switch to the next epoch on a node that has applied a reconfiguration.
 
-    on the disk    snapshot, log of the epoch   ── one write ──>   snapshot, commands up to the seal, empty log
+A single atomic write changes the data directory::
 
-The state stays in memory, and the next snapshot is taken while clients are served. A learner has no snapshot:
-it writes the pieces of one beforehand, and they count only from this write on.
+    snapshot + log of the epoch   ──>   snapshot + commands up to the reconfiguration + empty log
+
+The state stays in memory, and the next snapshot is taken while clients are served. A learner has no snapshot yet, so it
+stages the chunks beforehand and commits them with this write.
 """
 
 from collections.abc import Sequence
@@ -17,15 +19,20 @@ from paxos_twisted.consensus.records import Bridge, SnapshotTaken
 from paxos_twisted.replica.driver import Driver
 
 CALM_MS = 250
-"""The first snapshot of an epoch waits so long: clients wait for the first votes, and these for all writes before."""
+"""Delay before an epoch's first snapshot, so that its writes do not hold up the first votes."""
 
 
 def cross(driver: Driver, standing: Standing, formats: tuple[int, int] | None = None) -> Standing | None:
-    """Write a bridge as the last write of a driver that gets no inputs any more, and whose state has passed the seal.
-    `formats`: before and behind the seal.
+    """Submit the epoch transition record as the driver's final write.
+
+    Args:
+        driver: A driver that has applied the reconfiguration and receives no further input.
+        metadata: The node metadata for the next epoch.
+        formats: The cluster format versions before and after the transition.
 
     Returns:
-        What the disk says once that is durable. None: there is no bridge, and the whole state has to be written.
+        The metadata as written. None if the stored snapshot and the log tail cannot reproduce the state, in which case
+        the caller must write a full snapshot.
     """
     base, begins = driver.snapshots.base, driver.state.applied
     if base is None or base >= begins:
@@ -42,8 +49,11 @@ def cross_as_learner(
     standing: Standing,
     formats: tuple[int, int],
 ) -> Standing:
-    """The same for a driver that has written the pieces of `taken`, and has no other snapshot. `standing` says where
-    the epoch begins. Until this write a restart finds an empty data directory: so the state can found no cluster."""
+    """Commit a learner's staged snapshot together with the epoch transition record.
+
+    `metadata` must give the epoch's starting slot. Until this write is durable, a restart finds an empty data
+    directory, so the staged state can never bootstrap a cluster.
+    """
     driver.writes.add(taken)
     return _write(driver, taken.slot, runs, standing, formats)
 
@@ -58,8 +68,10 @@ def _write(
 
 
 def arrive(driver: Driver, before: Standing, leader: NodeId, now_ms: int) -> None:
-    """Let the first driver of an epoch begin at once. Only the `first_majority` is waited for.
-    `leader`: whom the seal names, if this process has applied it; else NO_NODE."""
+    """Start the first driver of an epoch, waiting only for the members of its initial quorum.
+
+    `leader` is the node named by the reconfiguration if this process applied it, and otherwise `NO_NODE`.
+    """
     driver.snapshots.put_off(now_ms + CALM_MS)
     participation = driver.participation
     if not participation.takes_part:

@@ -1,7 +1,7 @@
-"""The driver behind a guard: whatever it raises stops the node.
+"""A fail-stop wrapper that stops the node on any exception from the driver.
 
-Twisted logs what a protocol raises and closes that one connection, and a looping call that raises just ends. For the
-driver neither will do: after an exception nobody knows what the engine holds, and it must not be asked again.
+By default, Twisted logs an exception and closes only the affected connection or looping call. That is unsafe here:
+after an exception the engine's state is undefined, and it must not be called again.
 """
 
 from collections.abc import Callable, Sequence
@@ -15,49 +15,49 @@ from paxos_twisted.replica.reads import Asked
 
 
 class Inputs:
-    """The driver's inputs, as the network, the disk and the clock call them. None of them raises.
+    """Entry points through which the network, the disk and timers call the driver. They never raise.
 
     Args:
-        on_failure: called once, inside the `except` clause, with what was being done.
+        on_failure: Called once, from within the `except` clause, with a description of the failed activity.
     """
 
     __slots__ = ("_on_failure", "driver", "is_stopped")
 
     driver: Driver
-    """Set once, before any input."""
+    """The wrapped driver, which must be set before the first input."""
 
     def __init__(self, on_failure: Callable[[str], None]) -> None:
         self._on_failure = on_failure
         self.is_stopped = False
-        """Inputs are ignored: the node has failed, or has stopped."""
+        """Whether the node has failed or stopped, so that inputs are ignored."""
 
     @property
     def room(self) -> int:
-        """What the next requests may cost."""
+        """The remaining cost budget for new requests."""
         return self.driver.intake.room
 
     @property
     def is_outrun(self) -> bool:
-        """Only little requests have room, for a while."""
+        """Whether backpressure currently restricts admission to cheap requests."""
         return self.driver.intake.is_outrun
 
     @property
     def leader(self) -> NodeId:
-        """The known leader, or NO_NODE."""
+        """The current leader, or `NO_NODE` if it is unknown."""
         return self.driver.leader
 
     @property
     def has_much_to_do(self) -> bool:
-        """Clients wait because much is asked."""
+        """Whether replies are delayed by load."""
         return self.driver.intake.has_much_to_do
 
     @property
     def writes_done(self) -> int:
-        """Number of the last write that is durable."""
+        """The number of the last durable write."""
         return self.driver.writes.durable_no
 
     def call(self, function: Callable[..., object], *arguments: Any) -> None:
-        """Call something that feeds the driver."""
+        """Call `function` unless the node has stopped, and stop the node if it raises."""
         if self.is_stopped:
             return
         try:
@@ -66,19 +66,15 @@ class Inputs:
             self._fail(f"in {getattr(function, '__qualname__', function)}")
 
     def on_requests(self, body: bytes, commands: Sequence[Command[Any]], price: int) -> None:
-        """Commands of clients."""
         self.call(self.driver.on_requests, body, commands, price)
 
     def on_series(self, raw: bytes, series: Series[Any]) -> None:
-        """A series of a client."""
         self.call(self.driver.on_request, raw, series)
 
     def on_reads(self, asked: Asked) -> None:
-        """Reads of a client that need no slot."""
         self.call(self.driver.on_reads, asked)
 
     def on_message(self, src: NodeId, message: Any) -> None:
-        """A message from a peer."""
         if self.is_stopped:
             return
         try:
@@ -87,7 +83,6 @@ class Inputs:
             self._fail(f"taking a {type(message).__name__} from node {src}")
 
     def on_persisted(self, write_no: int) -> None:
-        """All writes up to `write_no` are durable."""
         if self.is_stopped:
             return
         try:
@@ -96,19 +91,15 @@ class Inputs:
             self._fail("when a write was durable")
 
     def on_tick(self, now_ms: int) -> None:
-        """Time."""
         self.call(self.driver.on_tick, now_ms)
 
     def on_link(self, node: NodeId, state: LinkState) -> None:
-        """The stream to a peer changed."""
         self.call(self.driver.on_link, node, state)
 
     def on_disk(self, state: DiskState) -> None:
-        """The disk changed."""
         self.call(self.driver.on_disk, state)
 
     def flush(self) -> None:
-        """The end of a turn."""
         if self.is_stopped:
             return
         try:

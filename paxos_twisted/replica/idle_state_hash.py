@@ -1,4 +1,4 @@
-"""The digest that replicas compare by themselves: of the state as it is when nothing was applied for a while."""
+"""Background hashing of an idle state, which replicas compare to detect divergence."""
 
 from collections.abc import Callable
 
@@ -7,14 +7,21 @@ from paxos_twisted.consensus.state_transfer import Progress
 from paxos_twisted.statemachine.replicated_state import Picture, ReplicatedState
 
 QUIET_MS = 1000
-"""A state that did not change for so long is compared with the peers'."""
+"""Time for which the state must be unchanged before it is hashed."""
 
 
 class QuietDigest:
-    """Takes it, a little each tick. Unlike `paxos_twisted.server.state_hash`, nobody asks for it."""
+    """Hasher that processes one chunk per tick while the state is idle.
+
+    For hashing on demand, see `paxos_twisted.server.state_hash`.
+
+    Args:
+        state: The state to hash.
+        executed_set_hash: Returns an identifier of the set of applied commands, or "" if the applied slot determines
+            it.
+    """
 
     def __init__(self, state: ReplicatedState, coverage: Callable[[], str]) -> None:
-        """`coverage` names the set of commands that was applied, where their number does not say which."""
         self.slot = NO_SLOT
         self.digest = ""
         self.coverage = ""
@@ -25,7 +32,7 @@ class QuietDigest:
         self._unchanged_ms = 0
 
     def on_tick(self, now_ms: int) -> None:
-        """Go on, or start again if something was applied."""
+        """Hash the next chunk, or start over if the state has changed."""
         applied = self._state.applied
         if applied != self._unchanged_slot:
             self._unchanged_slot, self._unchanged_ms = applied, now_ms
@@ -38,5 +45,5 @@ class QuietDigest:
                 self._picture = None
 
     def contradicts(self, peer: Progress) -> bool:
-        """Whether a peer has another state after the same commands: that must never be."""
+        """Return whether a peer reports a different digest after applying the same commands."""
         return (peer.slot, peer.coverage) == (self.slot, self.coverage) and peer.digest != self.digest

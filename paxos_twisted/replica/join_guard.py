@@ -1,27 +1,31 @@
-"""Whether this node may take part, and with whom: a node that has forgotten promises never does. [rule 53]
+"""The join protocol, which keeps a node that has lost durable state out of consensus. [rule 53]
 
-    ASKING     new, or its data directory is a copy: it waits until all others have said that they know of nothing that
-      │        it lacks. New nodes also note down all their data directories first: with these the cluster begins. Who
-      │        has done that and then missed the beginning needs only one member's word.
-      ▼
-    MEMBER     speaks with each peer once both have accepted each other's start, and noted it down durably
-      │        somebody remembers more of this node than it does itself
-      ▼
-    FORGOTTEN  for ever: it stands in the data directory
+A node is in one of three states::
 
-Why a first start needs everybody's note: nodes that have lost their disks are new as well, and could be a majority. The
-one that still has everything has noted down their old data directories, and never notes others.
+    JOINING   The node is new, or its data directory is a copy. It waits until all peers confirm that it
+       │      lacks nothing they have seen from it. New nodes first persist the storage IDs of all initial
+       │      members. A node that did so but missed the bootstrap needs only one member's confirmation.
+       ▼
+    MEMBER    The node exchanges messages with a peer once each has durably recorded the other's incarnation.
+       │
+       │      A peer has seen more of this node's history than its data directory contains.
+       ▼
+    FENCED    The node may not participate. This state is persisted and permanent.
 
-Why each start has a random word: an older copy that was started and has written for a while is not shorter any more.
-But it does not remember the starts of the original.
+Bootstrapping needs all nodes, because nodes that lost their disks also look new and could form a majority. A surviving
+node has recorded their old storage IDs and never accepts different ones.
 
-Why nobody waits for notes when an epoch begins: that is no start. The notes of peers that stay go with the node into
-the next log, and they stay accepted. It still gives each epoch a life, so that a copy from before cannot get there a
-second time unnoticed. A node that brings no notes, and has written nothing yet, does not wait for its first one either:
-with that peer alone it decides nothing without a vote of its own, and the note is written with the vote.
+Each start has a random incarnation ID, because log length is not enough to detect a stale copy: after running for a
+while, its log is no longer shorter. However, it lacks the original's later incarnations.
 
-Why a copy needs everybody's word: whoever is up may have been away when the original made its last promises. That it is
-a copy shows by the file itself, so no node that restarts where it was has to wait for anybody.
+An epoch transition is not a restart, so it need not wait for peer records to become durable. Records of the remaining
+peers carry over to the new log, and those peers stay accepted. Each epoch still gets its own incarnation ID, so that an
+earlier copy cannot enter it a second time undetected. A node with no peer records and no writes need not wait for its
+first record either: with that peer alone, it decides nothing without its own vote, and the record is written with the
+vote.
+
+A copy needs confirmation from all peers, because those that are up may have been down when the original made its last
+promises. Copies are detected by their file ID, so a node that restarts in place need not wait.
 """
 
 from collections.abc import Callable
@@ -47,20 +51,20 @@ from paxos_twisted.replica.interfaces import Network
 from paxos_twisted.replica.writes import Writes
 
 REPEAT_MS = 100
-"""An introduction may be lost: it is repeated until it is answered."""
+"""Interval at which an unanswered join handshake is retransmitted."""
 
 NOTE_MS = 1000
-"""How far the peers are is noted down this often, if they have moved."""
+"""Minimum interval between writes that persist the peers' log progress."""
 
 FIRST_PEER_MS = 200
-"""A node that begins an epoch without notes waits so long for a peer before it writes anything."""
+"""Maximum time that a node entering an epoch without peer records defers its first write."""
 
 PATIENCE_MS = 2000
-"""Waiting for others is worth a line in the log after this long."""
+"""Time after which a joining node logs what it is waiting for."""
 
 
 class Part(Enum):
-    """What this node is in its cluster."""
+    """A node's state in the join protocol."""
 
     ASKING = "asking"
     MEMBER = "member"
@@ -68,7 +72,7 @@ class Part(Enum):
 
 
 class Peer:
-    """What this process knows of another node."""
+    """In-memory state of the join handshake with one peer."""
 
     __slots__ = (
         "accepted",
@@ -85,17 +89,17 @@ class Peer:
 
     def __init__(self) -> None:
         self.told: Introduction | None = None
-        """Its newest introduction since the link to it was lost."""
+        """The peer's latest handshake, or None if none has arrived since the link was last lost."""
         self.told_last = ("", 0)
-        """Process and number of the newest one of all."""
+        """Process nonce and sequence number of the peer's latest handshake, kept across reconnects."""
         self.accepted = ""
-        """Its life that was accepted here …"""
+        """The peer's incarnation ID that this node has accepted."""
         self.noted = 0
-        """… and the version of the standing that says so."""
+        """The metadata version that records the accepted incarnation."""
         self.problem = ""
-        """Why it is not accepted …"""
+        """The reason the peer is not accepted, or "" if there is none."""
         self.refusal = ""
-        """… if that is for good."""
+        """The reason the peer must fence itself, or "" unless the rejection is permanent."""
         self.is_linked = False
         self.is_open = False
         self.said: Introduction | None = None
@@ -103,19 +107,22 @@ class Peer:
 
 
 class Participation:
-    """Stands between a driver and the network: what the driver sends reaches only peers that have been accepted.
+    """Filter between the driver and the network that sends only to accepted peers.
 
     Args:
-        others: the other members.
-        identity: random name of the data directory.
-        place: which file it is; empty: the system cannot tell.
-        standing: what the data directory says.
-        on_link: is told when a peer can be spoken with, and when no more.
-        on_event: is told of past facts.
-        stop: ends the process, which has taken part and must not have.
-        word: makes random words.
-        goes_on: this very process has made `standing` with `go_on`, and written it.
-        obstacle: says why no cluster may begin now, although all its nodes are new; empty: it may.
+        node: This node's ID.
+        peers: IDs of the other members.
+        storage_id: Random ID of the data directory.
+        file_id: File system identity of the database, or "" if unavailable.
+        metadata: The node metadata stored in the data directory.
+        writes: Queue through which the metadata is persisted.
+        network: The underlying transport.
+        on_link: Called when a peer becomes available or unavailable to the engine.
+        on_event: Receives events for logs and metrics.
+        stop: Stops the process if it is fenced after it has participated.
+        make_nonce: Returns a random hex string for use in incarnation IDs.
+        is_epoch_transition: True if this process wrote `metadata` while switching epochs, False after a restart.
+        bootstrap_blocker: Returns the reason a new cluster cannot bootstrap yet, or "" if it can.
     """
 
     def __init__(
@@ -137,9 +144,9 @@ class Participation:
     ) -> None:
         self.part = Part.FORGOTTEN if standing.forgotten else Part.ASKING
         self.takes_part = False
-        """The engine may run."""
+        """Whether the engine may run."""
         self.standing = standing
-        """As it is, or will be as soon as the disk has it."""
+        """The latest metadata, which may not be durable yet."""
         self.seen = {peer.node: peer for peer in standing.peers}
         self._node = node
         self.identity = identity
@@ -153,17 +160,17 @@ class Participation:
         self._obstacle = obstacle
         self._goes_on = goes_on
         self.awaits_first_peer = goes_on and bool(others) and not standing.peers
-        """The engine's first write should wait, so that the first note can go with it."""
+        """Whether to defer the engine's first write, so that the first peer record can be piggybacked on it."""
         self.process = word()
-        """A random word for this process."""
+        """Random ID of this process."""
         self._introductions = 0
         self._peers = {other: Peer() for other in others}
-        self._reach: dict[tuple[NodeId, ...], tuple[NodeId, ...]] = {}  # receivers -> those that may be spoken with
+        self._reach: dict[tuple[NodeId, ...], tuple[NodeId, ...]] = {}  # Receivers -> the established subset.
         self._are_all_open = not others
         self._durable = standing
-        self._version = 0  # of `standing`
-        self._safe = 0  # up to this version nothing can come of it that the disk does not know
-        self._life_version = 0  # that has this process's own life
+        self._version = 0
+        self._safe = 0  # Versions up to this one reach the disk before any write that depends on them.
+        self._life_version = 0  # The version that adds this process's incarnation.
         self._is_disk_full = False
         self._has_news = False
         self._has_spoken = False
@@ -180,8 +187,10 @@ class Participation:
             self._join()
 
     def go_on(self, standing: Standing) -> Standing:
-        """What the log of the next epoch begins with, if this node is `standing` there: so it can speak as soon as that
-        is written. Whoever is shut out now may begin anew there, so only notes of peers that take part are kept."""
+        """Extend the next epoch's `metadata` so that this node can participate as soon as it is durable.
+
+        Only records of established peers carry over, because a fenced node may rejoin in the new epoch.
+        """
         old = self.standing
         standing = msgspec.structs.replace(standing, lives=old.lives, life_no=old.life_no)
         if not standing.is_member:
@@ -191,10 +200,10 @@ class Participation:
         life = f"{start_of(old.lives[-1])}.{self._word()}" if self.takes_part else self._word()
         return msgspec.structs.replace(_with_life(standing, life), peers=tuple(kept))
 
-    # What the driver sends
+    # Outbound messages
 
     def send(self, receivers: tuple[NodeId, ...], message: Any) -> None:
-        """Send to those of `receivers` with whom this node may speak."""
+        """Send `message` to the receivers that have completed the join handshake."""
         if not self._are_all_open:
             reach = self._reach.get(receivers)
             if reach is None:
@@ -205,37 +214,37 @@ class Participation:
         self._network.send(receivers, message)
 
     def speaks_with(self, node: NodeId) -> bool:
-        """Whether what is sent reaches this peer."""
+        """Return whether the join handshake with `node` is complete."""
         return self._peers[node].is_open
 
     @property
     def speaks_with_all(self) -> bool:
-        """The same of all peers."""
+        """Whether this node is participating and has completed the handshake with every peer."""
         return self.takes_part and self._are_all_open
 
     # Inputs
 
     def on_link(self, node: NodeId, state: LinkState) -> None:
-        """The stream to a peer changed."""
+        """Handle a state change of the connection to a peer."""
         peer = self._peers[node]
         peer.is_linked = state is LinkState.UP
         peer.said = None
         if state is not LinkState.UP:
-            peer.told = None  # whoever is there next has to say who it is
+            peer.told = None  # The next connection may lead to a different process.
             peer.problem = peer.refusal = ""
         self._settle()
         if state is LinkState.REFUSED and self.takes_part:
             self._on_link(node, state)
 
     def on_introduction(self, told: Introduction) -> None:
-        """A peer says who it is, and what it knows of this node."""
+        """Process a peer's join handshake, ignoring duplicates and reordered messages."""
         peer = self._peers[told.sender]
         process, number = peer.told_last
         if told.process == process and told.number <= number:
             return
         peer.told_last = told.process, told.number
         before, peer.told = peer.told, told
-        if told.answered not in ("", self.process):  # it takes this node for what it was
+        if told.answered not in ("", self.process):  # The peer is replying to an earlier process of this node.
             peer.said = None
             told = msgspec.structs.replace(told, refusal="")
         if self.part is not Part.FORGOTTEN:
@@ -249,28 +258,32 @@ class Participation:
         self._settle()
 
     def on_progress(self, node: NodeId, last: int) -> None:
-        """A peer's log is durable up to record `last`."""
+        """Record that a peer's log is durable up to `last_record`."""
         seen, peer = self.seen.get(node), self._peers[node]
         if seen is None or seen.life != peer.accepted or not peer.told_last[0]:
-            return  # held up: its introduction may be on its way still, and say less
+            return  # A handshake that reports less progress may still be in flight.
         if last > seen.progress:
             self.seen[node] = msgspec.structs.replace(seen, progress=last)
             self._has_news = True
 
     def on_disk(self, state: DiskState) -> None:
-        """Nothing that this node does on a full disk is durable, and later what waits goes first."""
+        """Handle a change of the disk state.
+
+        On a full disk, pending metadata counts as safe: nothing else can become durable, and queued writes go first
+        once there is space.
+        """
         self._is_disk_full = state is DiskState.FULL
         if self._is_disk_full:
             self._safe = self._version
             self._settle()
 
     def leave(self, why: str) -> None:
-        """This node is no member any more, or was none of those that the cluster has now."""
+        """Fence this node because it is not in the current membership."""
         if self.part is not Part.FORGOTTEN:
             self._forget(why)
 
     def on_tick(self, now_ms: int) -> None:
-        """Time."""
+        """Retransmit handshakes and periodically persist the peers' progress."""
         if not self._now_ms:
             self._noted_ms = now_ms
         self._now_ms = now_ms
@@ -284,10 +297,10 @@ class Participation:
             self._has_news = False
             self._save(self.standing)
 
-    # What others want to know
+    # Diagnostics
 
     def problem(self) -> str:
-        """Why this node does not take part, or empty."""
+        """Return the reason this node is not participating, or "" if it is."""
         if self.part is Part.MEMBER:
             return ""
         if self.part is Part.FORGOTTEN:
@@ -312,14 +325,14 @@ class Participation:
         return f"a new cluster begins when all its nodes are there: waiting for {missing}"
 
     def problems(self) -> list[str]:
-        """Everything that is wrong, one sentence each."""
+        """Return a message for each join problem of this node and its peers."""
         own = self.problem()
         return [*([own] if own else []), *(peer.problem for peer in self._peers.values() if peer.problem)]
 
-    # The rules
+    # Protocol rules
 
     def _judge(self, peer: Peer, told: Introduction) -> None:
-        """Accept a peer, or say why not."""
+        """Accept a peer's handshake, or record the reason for rejecting it."""
         before, peer.problem, peer.refusal = peer.problem, "", ""
         node, standing = told.sender, self.standing
         missing = what_is_missing(self.seen.get(node), told)
@@ -336,7 +349,7 @@ class Participation:
         elif told.founders and not self._began_with(told.founders):
             peer.problem = f"node {node} has begun a cluster of this name with other data directories"
         elif missing and told.answered != self.process:
-            peer.accepted = ""  # it may have been on its way since before this process: wait for an answer
+            peer.accepted = ""  # The handshake may predate this process, so wait for a fresh reply.
         elif missing:
             peer.problem = (
                 f"node {node} comes with an older data directory: {missing}, so it may have forgotten promises"
@@ -350,13 +363,13 @@ class Participation:
             self._on_event(PeerRefused(node, peer.problem))
 
     def _began_with(self, founders: tuple[tuple[NodeId, str], ...]) -> bool:
-        """Whether this may be the beginning of this node's cluster, too."""
+        """Return whether a peer's initial membership is compatible with this node's."""
         return founders == self.standing.founders or (
             not self.standing.founders and (self._node, self.identity) in founders
         )
 
     def _accept(self, peer: Peer, told: Introduction) -> None:
-        """Note a member's start down, once."""
+        """Accept a member's incarnation, and persist it if it is new."""
         seen = self.seen.get(told.sender)
         if seen is None or seen.life != told.life:
             self.seen[told.sender] = PeerSeen(told.sender, told.life_no, told.life, told.progress)
@@ -364,14 +377,14 @@ class Participation:
             self.awaits_first_peer = False
             if is_first or (seen is not None and start_of(seen.life) == start_of(told.life)):
                 self._writes.add_to_next(self._with_notes(self.standing))
-                self._has_news = True  # if there is no next write
+                self._has_news = True  # Ensures a write even if there is none to piggyback on.
             else:
                 peer.noted = self._save(self.standing)
         peer.accepted = told.life
         self.on_progress(told.sender, told.progress)
 
     def _settle(self) -> None:
-        """Do what has become possible, and tell the others."""
+        """Advance the join state, update the peer links and send any handshakes that are due."""
         if self.part is Part.ASKING:
             self._ask()
         for node, peer in self._peers.items():
@@ -386,28 +399,28 @@ class Participation:
             self._introduce(node, peer)
 
     def _has_accepted(self, peer: Peer) -> bool:
-        """This node has accepted the peer as it is now, and its disk knows."""
+        """Return whether this node has accepted and safely recorded the peer's current incarnation."""
         told = peer.told
         if told is None or not told.takes_part or peer.problem:
             return False
         return told.life == peer.accepted and peer.noted <= self._safe
 
     def _has_answered(self, peer: Peer) -> bool:
-        """The peer has accepted this start of this node."""
+        """Return whether the peer has accepted this node's current incarnation."""
         return peer.told is not None and start_of(peer.told.accepted) == start_of(self._life)
 
     @property
     def _can_speak(self) -> bool:
-        """This node takes part in a life that its disk knows. (With a full disk that is the one before.)"""
+        """Whether this node participates with a durable incarnation. On a full disk, that is the previous one."""
         return self.takes_part and self._life_version <= self._safe and bool(self._durable.lives)
 
     @property
     def _life(self) -> str:
-        """How the others may know this start of this node."""
+        """The ID under which peers accept this node: its incarnation ID, or the process nonce until that is durable."""
         return self._durable.lives[-1] if self._can_speak else self.process
 
     def _ask(self) -> None:
-        """Go on when all others have answered; who only missed the beginning, when one says that there was one."""
+        """Join once all peers have confirmed, or once one member has if this node only missed the bootstrap."""
         standing = self.standing
         told = {node: peer.told for node, peer in self._peers.items() if peer.told is not None and not peer.problem}
         if not standing.founders:
@@ -421,10 +434,11 @@ class Participation:
             for node, one in told.items()
             if self._has_answered(self._peers[node])
             and one.founders == standing.founders
-            and (one.is_member or not standing.is_member)  # who is new itself cannot vouch for anybody
+            and (one.is_member or not standing.is_member)  # A new node cannot vouch for an existing member.
         ]
         is_enough = len(vouching) == len(self._peers) or (
-            self._has_promised_nothing() and any(one.is_member for one in vouching)  # all have noted down the same then
+            # If there is a member, all nodes have persisted the same initial membership.
+            self._has_promised_nothing() and any(one.is_member for one in vouching)
         )
         if self._durable.founders and is_enough:
             self._join()
@@ -434,7 +448,7 @@ class Participation:
                     self._judge(peer, peer.told)
 
     def _has_promised_nothing(self) -> bool:
-        """It has noted down the founders in this very file, and never taken part since."""
+        """Return whether this node has never participated and its data directory is not a copy."""
         return not self.standing.is_member and self.place in ("", self.standing.place)
 
     def _join(self) -> None:
@@ -443,19 +457,19 @@ class Participation:
         self._life_version = self._save(_with_life(standing, self._word()))
 
     def _forget(self, why: str) -> None:
-        """This node has been told that it has forgotten something."""
+        """Persist the fenced state, and stop the process if it has already participated."""
         self.part, self.takes_part = Part.FORGOTTEN, False
         self._save(msgspec.structs.replace(self.standing, forgotten=why))
         self._on_event(Shut(self.problem()))
         self._settle()
-        if self._has_spoken:  # clients wait here for answers that will not come
+        if self._has_spoken:  # Clients may be waiting for replies that will never come.
             if self._is_disk_full:
                 self._stop(self.problem())
             else:
                 self._writes.once_durable(lambda: self._stop(self.problem()))
 
     def _save(self, standing: Standing) -> int:
-        """Replace the row in the data directory. Returns its version."""
+        """Queue a write of the metadata and return its version."""
         self._version += 1
         version = self._version
         self.standing = standing = self._with_notes(standing)
@@ -475,12 +489,13 @@ class Participation:
         return msgspec.structs.replace(standing, peers=tuple(seen for _, seen in sorted(self.seen.items())))
 
     def _introduce(self, node: NodeId, peer: Peer) -> None:
-        """Say who this node is: when that has changed, and again while there is no answer."""
+        """Send a join handshake if its contents have changed or a retransmission is due."""
         durable, told = self._durable, peer.told
         if not peer.is_linked or (self.takes_part and not self._can_speak):
             return
         is_forgotten = self.part is Part.FORGOTTEN
-        has_waited = self.part is Part.ASKING and bool(self._complaint)  # then the word that it is shut out may be lost
+        # The rejection may have been lost, so keep requesting replies.
+        has_waited = self.part is Part.ASKING and bool(self._complaint)
         introduction = Introduction(
             sender=self._node,
             identity=self.identity,
@@ -505,7 +520,7 @@ class Participation:
             self._network.send((node,), introduction)
 
     def _complain(self) -> None:
-        """Say once why this node waits, if that takes long."""
+        """Log the reason for a long wait, once per distinct reason."""
         if self.part is not Part.ASKING:
             return
         problem = self.problem()
@@ -521,5 +536,5 @@ def _with_life(standing: Standing, life: str) -> Standing:
 
 
 def _gist(introduction: Introduction) -> Introduction:
-    """Without what changes all the time."""
+    """Return the handshake with its counters zeroed, for comparison."""
     return msgspec.structs.replace(introduction, progress=0, number=0)

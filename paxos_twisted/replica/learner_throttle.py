@@ -1,9 +1,10 @@
-"""New nodes that fetch the state from this one, and then the tail of its log. What they still need stays in the tail;
-and if clients write faster than they can follow, clients wait a little.
+"""Log retention and backpressure for learners that fetch a snapshot and then the log tail.
 
-Clients may write TAIL_BYTES_MAX, and half as much as a learner was given. So it arrives, for the reason that
-`paxos_twisted.replica.catch_up_throttle` gives. Nobody waits for one that is slow or silent. When twice as much was
-written, it is given up: so the tail never grows by more than twice TAIL_BYTES_MAX, and as much as the state.
+The tail retains the runs that a learner still needs. Clients are throttled once they have written `TAIL_BYTES_MAX` plus
+half the bytes sent to the learner, so it catches up by the argument in `paxos_twisted.replica.catch_up_throttle`.
+
+A slow or unresponsive learner causes no throttling, and is dropped once twice that allowance has been written. The tail
+therefore grows by at most 2 * `TAIL_BYTES_MAX` plus the size of the state.
 """
 
 from collections.abc import Iterable, Iterator
@@ -14,10 +15,10 @@ from paxos_twisted.replica.catch_up_throttle import HELP_MS
 
 
 class _Learner:
-    """What has happened since it had everything, or since its picture was taken."""
+    """Traffic counters since a learner was last caught up or its snapshot was started."""
 
     def __init__(self, slot: Slot, now_ms: int) -> None:
-        self.slot = slot  # it needs all behind this one
+        self.slot = slot  # The learner needs all later slots.
         self.written_bytes = 0
         self.given_bytes = 0
         self.helped_until_ms = now_ms + HELP_MS
@@ -28,18 +29,18 @@ class _Learner:
 
 
 class Learners:
-    """How far they are. Times are the driver's, in milliseconds."""
+    """Tracker of learner progress that decides what to retain and when to throttle clients."""
 
     def __init__(self) -> None:
         self.now_ms = 0
         self._of: dict[NodeId, _Learner] = {}
 
     def begin(self, node: NodeId, slot: Slot) -> None:
-        """A learner gets everything up to this slot, and will ask for what is behind it."""
+        """Start tracking a learner that will need the log after `slot`."""
         self._of[node] = _Learner(slot, self.now_ms)
 
     def give_state(self, node: NodeId, slot: Slot, pieces: Iterable[bytes]) -> Iterator[bytes]:
-        """The pieces of the state after a slot, counted as the learner takes them."""
+        """Wrap the chunks of the snapshot at `slot` to count them as the learner consumes them."""
         self.begin(node, slot)
         learner = self._of[node]
 
@@ -50,9 +51,9 @@ class Learners:
         return map(counted, pieces)
 
     def on_given(self, node: NodeId, slot: Slot, size: int) -> None:
-        """A learner has everything up to this slot, and gets so many bytes of what is behind it."""
+        """Record that a learner has reached `slot` and is being sent `size` more bytes."""
         learner = self._of.setdefault(node, _Learner(slot, self.now_ms))
-        if slot > learner.slot:  # what is given twice counts once
+        if slot > learner.slot:  # Do not count retransmissions.
             learner.slot = slot
             self._count(learner, size)
 
@@ -62,7 +63,7 @@ class Learners:
         learner.given_bytes += size
 
     def on_written(self, size: int) -> None:
-        """So many bytes were added to the tail."""
+        """Record that the tail grew by `size` bytes, and drop learners that are too far behind."""
         for node, learner in list(self._of.items()):
             learner.written_bytes += size
             if learner.written_bytes > 2 * learner.allowed_bytes:
@@ -70,12 +71,12 @@ class Learners:
 
     @property
     def needed(self) -> Slot | None:
-        """All behind this slot has to stay; None: nothing."""
+        """The slot after which the log must be retained, or None if there are no learners."""
         return min((learner.slot for learner in self._of.values()), default=None)
 
     @property
     def are_outrun(self) -> bool:
-        """Clients write too fast for one of them."""
+        """Whether clients are writing faster than an active learner can catch up."""
         return any(
             learner.written_bytes >= learner.allowed_bytes and self.now_ms < learner.helped_until_ms
             for learner in self._of.values()

@@ -1,4 +1,4 @@
-"""The end of the log: what was decided here last, for learners and for whoever archives it (`paxosctl archive`)."""
+"""An in-memory buffer of recently decided runs, for learners and `paxosctl archive`."""
 
 from bisect import bisect_right
 from hashlib import sha256
@@ -12,54 +12,56 @@ from paxos_twisted.replica.learner_throttle import Learners
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 RUN_BYTES = 200
-"""What a run takes beside its commands."""
+"""Estimated memory use of a run, excluding its commands."""
 
 PORTION = 16
-"""This part of all runs goes at once."""
+"""Reciprocal of the fraction of runs evicted at once."""
 
 Dated = tuple[int, DecidedRun]
-"""When a run was decided, in milliseconds of the node's monotonic clock; and the run."""
+"""A run with its decision time, in milliseconds on the node's monotonic clock."""
 
 Place = tuple[str, Slot]
-"""The name of a log, and a slot in it."""
+"""A log ID and a slot in that log."""
 
 
 class Behind(NamedTuple):
-    """What was decided behind a slot."""
+    """One page of the runs decided after a requested slot."""
 
     runs: list[Dated]
-    """The first may begin earlier."""
+    """The runs. The first may start at or before the requested slot."""
     is_all: bool
-    """There was nothing more."""
+    """Whether the page reaches the end of the applied log."""
     next: Place | None = None
-    """It goes on behind this place; None: in the same log."""
+    """The position after which to resume reading, or None to continue in the same log."""
 
 
 class Ended(NamedTuple):
-    """What is left of a log that has ended with its epoch."""
+    """The retained tail of a previous epoch's log."""
 
     log: str
     after: Slot
-    """Everything behind this slot is here."""
+    """The slot after which all runs are retained."""
     runs: list[Dated]
     size: int
     begins: Slot
-    """Where the log of the next epoch begins."""
+    """The starting slot of the next epoch's log."""
 
 
 class Tail:
-    """The runs of this process, as long as there is room. What is older has no date: the log does not say when.
+    """A size-limited buffer of the runs decided by this process, with their decision times.
 
-    A slot means something only in a log with a name. Where all replicas apply all commands in one order, all nodes have
-    the same one. Otherwise each process has its own, until it installs a snapshot; but all begin an epoch with the same
-    state, so that place has a name that all know. With its epoch a log ends.
+    Older runs cannot be served from disk, because the log does not store those times.
+
+    A slot number is meaningful only together with a log ID. With a totally ordered engine, all nodes share one log per
+    epoch. Otherwise each process has its own, and starts a new one when it installs a snapshot. All nodes begin an
+    epoch with the same state, so that position always has a shared ID.
     """
 
     def __init__(self, after: Slot, participation: Participation, state: ReplicatedState) -> None:
         self.ended: tuple[Ended, ...] = ()
-        """The logs that this process had before, the oldest first; each goes on in the next one, the last in this."""
+        """The tails of previous epochs, oldest first. Each continues in the next, and the last in this log."""
         self.learners = Learners()
-        self._after = after  # everything behind this slot is here
+        self._after = after  # All runs after this slot are retained.
         self._participation = participation
         self._state = state
         self._beginnings = 0
@@ -68,7 +70,7 @@ class Tail:
 
     @property
     def log(self) -> str:
-        """The name of the log."""
+        """The ID of the current log."""
         return self._name("" if self._state.is_ordered else f"{self._participation.process} {self._beginnings}")
 
     def _name(self, owner: str) -> str:
@@ -76,7 +78,7 @@ class Tail:
         return sha256(name.encode()).hexdigest()[:32]
 
     def add(self, now_ms: int, run: DecidedRun) -> None:
-        """The next run."""
+        """Append a run, evicting old runs if the buffer is full."""
         if run.slot <= self._after:
             return
         self._runs.append((now_ms, run))
@@ -88,12 +90,12 @@ class Tail:
             del self._runs[:count]
 
     def _spare_runs(self) -> int:
-        """How many of the oldest runs may go now."""
+        """Return the number of oldest runs to evict, sparing those that a learner needs."""
         count, needed = len(self._runs) // PORTION + 1, self.learners.needed
         return count if needed is None else bisect_right(self._runs, needed, hi=count, key=_end)
 
     def begin(self, after: Slot) -> None:
-        """The state was replaced by the one after this slot."""
+        """Clear the buffer after installing a snapshot that ends at slot `after`."""
         self._after = after
         self._beginnings += 1
         self._runs.clear()
@@ -101,7 +103,7 @@ class Tail:
 
     @property
     def last(self) -> Slot:
-        """The last slot of which it knows."""
+        """The last decided slot known to the tail."""
         return _end(self._runs[-1]) if self._runs else self._after
 
     def fits_since(self, slot: Slot, bytes_max: int) -> bool:
@@ -116,20 +118,23 @@ class Tail:
         return [run for _, run in self._runs[bisect_right(self._runs, slot, key=_end) :]]
 
     def end(self, last: Slot, begins: Slot) -> tuple[Ended, ...]:
-        """The epoch has ended with slot `last`, and the next one begins behind `begins`: what its tail must know."""
-        runs = self._runs[: bisect_right(self._runs, last, key=lambda dated: dated[1].slot)]  # the rest is void
+        """Return the closed logs that the next epoch's tail inherits, ending this one at `last_slot`."""
+        # Later runs were never applied.
+        runs = self._runs[: bisect_right(self._runs, last, key=lambda dated: dated[1].slot)]
         ended = [*self.ended, Ended(self.log, self._after, runs, self._bytes, begins)]
         while len(ended) > 1 and sum(one.size for one in ended) > TAIL_BYTES_MAX:
             del ended[0]
         return tuple(ended)
 
     def has_ended_since(self, time_ms: int) -> bool:
-        """Whether an epoch has ended here since then."""
+        """Return whether a previous epoch's last run was decided at or after `time_ms`."""
         return any(one.runs[-1][0] >= time_ms for one in self.ended if one.runs)
 
     def behind(self, log: str, slot: Slot, learner: NodeId = NO_NODE) -> Behind | None:
-        """What was applied behind a slot of a log, or its beginning; None: it is not here, or not all of it. For a
-        `learner` the rest is kept."""
+        """Return a page of the applied runs after `slot`, or None if that position is unknown or evicted.
+
+        If `learner` is given, the remaining runs are retained for it.
+        """
         for index, one in enumerate(self.ended, 1):
             if log == one.log and slot >= one.after:
                 runs, is_all = _some(one.runs, slot)
@@ -147,8 +152,7 @@ class Tail:
 
 
 def _some(dated: list[Dated], slot: Slot, last: Slot | None = None) -> tuple[list[Dated], bool]:
-    """The runs behind a slot, up to the last one that is applied, and whether these are all; or as many as fit into one
-    answer."""
+    """Return one page of the runs after `slot` and up to `last_slot`, and whether it contains them all."""
     runs: list[Dated] = []
     size = 0
     for index in range(bisect_right(dated, slot, key=_end), len(dated)):

@@ -1,4 +1,4 @@
-"""What a node proposes by itself, because the time has come."""
+"""Commands that a node proposes on a timer, without a client request."""
 
 from typing import TYPE_CHECKING
 
@@ -10,23 +10,23 @@ if TYPE_CHECKING:
     from paxos_twisted.replica.driver import Driver
 
 BARRIER_STEP_MS = 1000
-"""Replicas propose the end of a generation of sessions this far apart; the first one is nearly always enough."""
+"""Delay between successive replicas' barrier proposals. The first proposal almost always suffices."""
 
 OVERDUE_SESSIONS = 32_768
-"""When so many new sessions wait for barriers, all replicas propose at once: the first one may be dead."""
+"""Number of new sessions at which all replicas propose a barrier at once, in case the first is down."""
 
 
 class Chores:
-    """The deadlines of the application, the end of a generation of sessions, and the weighing of users."""
+    """Proposer of due application operations, session barriers and quota usage updates."""
 
     def __init__(self, driver: "Driver", time: ProposerTime | None) -> None:
         self._driver = driver
         self._due = time.due if time is not None and time.has_deadlines else None
         self._barrier_ms: int | None = None
-        self._generation = 0  # in which that time was set
+        self._generation = 0  # The generation in which the barrier was scheduled.
 
     def propose_due(self, now_ms: int) -> None:
-        """What the application wants to happen by now."""
+        """Propose the application operations whose deadline has passed."""
         if self._due is not None and self._driver.engine.takes_commands:
             self._driver.contain("propose", self._propose_due, now_ms)
 
@@ -37,13 +37,14 @@ class Chores:
             driver.on_request(raw, command)
 
     def propose_barrier_if_due(self, now_ms: int) -> None:
-        """End a generation of sessions, or weigh the users: one replica after the other may, so that few do at once."""
+        """Propose a session barrier or usage update if needed, staggered across replicas to avoid duplicates."""
         driver = self._driver
         wanted = driver.state.barrier if driver.state.wants_barrier else WEIGH if driver.state.wants_weighing else None
         if wanted is None:
             self._barrier_ms = None
             return
-        if self._barrier_ms is None or self._generation != driver.state.birth:  # one barrier may not be enough
+        # Several barriers may be needed in a row.
+        if self._barrier_ms is None or self._generation != driver.state.birth:
             self._generation = driver.state.birth
             nodes = sorted(driver.addresses)
             rank = (nodes.index(driver.node) - driver.state.birth) % len(nodes)

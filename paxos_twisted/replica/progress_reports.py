@@ -1,4 +1,4 @@
-"""What nodes tell each other once a second: the end of their log, their digest, their room, and their date."""
+"""Periodic exchange of log progress, state digests, disk space and clock readings between nodes."""
 
 from typing import TYPE_CHECKING
 
@@ -13,40 +13,42 @@ if TYPE_CHECKING:
     from paxos_twisted.replica.driver import Driver
 
 PROGRESS_MS = 1000
-"""Time between two Progress messages."""
+"""Interval between `ProgressReport` messages."""
 
 
 class Reports:
-    """Sends those of this node, and knows what the others have said.
+    """Sender and receiver of `ProgressReport` messages.
 
-    Args:
-        date: changes of users need it, whatever the application is.
+    Clock readings are exchanged even if the application uses no timestamps, because user changes need them.
     """
 
     def __init__(self, driver: "Driver", disk: Disk, others: tuple[NodeId, ...], date: AgreedTime | None) -> None:
         self.has_room = True
-        """The disk has space for more than what makes room: see DISK_RESERVE_BYTES."""
+        """Whether the local disk has free space beyond `DISK_RESERVE_BYTES` and the snapshot reserve."""
         self._driver = driver
         self._disk = disk
         self._others = others
         self._date = date
-        self._full_peers: set[NodeId] = set()  # those that said that theirs has none
+        self._full_peers: set[NodeId] = set()  # Peers that last reported low disk space.
         self._sent_ms = 0
 
     @property
     def may_grow(self) -> bool:
-        """A majority has room on its disks. Otherwise only what makes room is taken, and reads: where all disks are
-        full nobody could read or delete any more."""
+        """Whether a majority of nodes have enough free disk space for the state to grow.
+
+        If not, only operations that cannot grow the state are admitted. Once the disks filled completely, even reads
+        and deletes would be impossible.
+        """
         members = len(self._driver.addresses)
         without_room = len(self._full_peers) + (not self.has_room)
         return members - without_room > members // 2
 
     def soon(self) -> None:
-        """Send one at the next tick."""
+        """Schedule a report for the next tick."""
         self._sent_ms = -PROGRESS_MS
 
     def on_tick(self, now_ms: int) -> None:
-        """Send one if it is time, or if the room on the disk has come or gone."""
+        """Send a report if the interval has elapsed or `has_free_space` has changed."""
         driver = self._driver
         has_room = self._disk.room_bytes >= DISK_RESERVE_BYTES + driver.snapshots.reserve_bytes
         if now_ms - self._sent_ms >= PROGRESS_MS or has_room is not self.has_room:
@@ -58,7 +60,7 @@ class Reports:
             driver.network.send(self._others, progress)
 
     def on_progress(self, progress: Progress) -> None:
-        """Take that of a peer."""
+        """Process a peer's report and check it for state divergence."""
         driver = self._driver
         if driver.digest.contradicts(progress):
             driver.shell.on_event(StateDiverged(progress.sender, progress.slot))
@@ -67,6 +69,6 @@ class Reports:
         self.hear_date(progress)
 
     def hear_date(self, progress: Progress) -> None:
-        """Take only the date from it."""
+        """Pass the clock reading in a report to the cluster clock."""
         if self._date is not None and progress.date_ms:
             self._date.hear(progress.sender, progress.date_ms)

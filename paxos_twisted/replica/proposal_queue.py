@@ -1,5 +1,4 @@
-"""Commands of clients on their way to the engine. Those that come together go together, in one run. And only so much is
-taken in that whoever comes next need not wait for long."""
+"""Batching of client commands into runs, and the admission budget that bounds queuing delay."""
 
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -15,23 +14,27 @@ from paxos_twisted.replica.snapshots import Snapshots
 from paxos_twisted.replica.writes import Writes
 
 DECODED_MAX = 32_768
-"""Commands kept decoded, with at most PROPOSED_BYTES_MAX. A batch that is dropped is decoded once more."""
+"""Maximum number of commands cached in decoded form. An evicted run is decoded again when applied."""
 
 QUIET_MS = 200
-"""When no run was proposed for so long, nobody waits for the next one."""
+"""Idle time after which a piggybacked command stops waiting for client commands."""
 
 Entry = Command[Any] | Series[Any] | None
 
 
 class Intake:
-    """Gathers commands until they are proposed, and keeps them decoded until they are decided.
+    """Queue that batches commands until they are proposed and caches them, decoded, until they are decided.
 
     Args:
-        engine: takes the runs.
-        backlog, writes, snapshots, reads: say how much is still to be done.
-        price_max: what may be open, see `Limits.price_open`.
-        clock: seconds, monotonic.
-        soon: asks for another turn.
+        engine: Receives the runs.
+        apply_queue: Decided commands, which count against the budget until they are applied.
+        writes: The disk write queue, a source of backpressure.
+        snapshots: The snapshot manager, a source of backpressure.
+        reads: Pending reads, which count against the budget.
+        max_cost: This node's share of `Limits.inflight_cost`.
+        limits: Resource limits.
+        clock: Returns monotonic time in seconds.
+        flush_soon: Schedules a flush of the driver.
     """
 
     def __init__(
@@ -49,9 +52,9 @@ class Intake:
     ) -> None:
         self.limits = limits
         self.now_ms = 0
-        """When the last tick was."""
+        """The time of the last tick."""
         self.add_last: Callable[[], None] | None = None
-        """Adds a command behind those of the next run, so that it needs no write of its own. Is called once."""
+        """One-shot callback that appends a command to the next run, so that it needs no separate write."""
         self._engine = engine
         self._backlog = backlog
         self._writes = writes
@@ -63,30 +66,30 @@ class Intake:
         self._raws: list[bytes] = []
         self._commands: list[Entry] = []
         self._bytes = 0
-        self._last_run = 0  # commands in the run that was proposed last
-        self._seen = 0  # commands that waited when the sockets were looked at last
+        self._last_run = 0
+        self._seen = 0  # Queue length when the proposal was last deferred.
         self._proposed_ms = 0
-        # Runs of ours, so that they are not decoded twice, and when they came.
+        # Locally proposed runs: encoded body -> (decoded commands, proposal time).
         self._decoded: dict[bytes, tuple[list[Entry], float]] = {}
         self._decoded_commands = self._decoded_bytes = 0
-        # What clients have asked here and was not applied yet, in the order in which it came.
+        # Cost accounting for admitted commands that have not been applied, in arrival order.
         self._asked = self._open_price = 0
-        self._prices: deque[tuple[int, int]] = deque()  # (commands asked until then, the price of the last of them)
+        self._prices: deque[tuple[int, int]] = deque()  # (cumulative command count, cost of the batch)
         self._slow_until_ms = 0
-        self._tick_price = 0  # of what was asked since the last tick
+        self._tick_price = 0  # Cost admitted since the last tick.
 
     def on_tick(self, now_ms: int) -> None:
-        """Time, in milliseconds of a monotonic clock."""
+        """Record the monotonic time and reset the per-tick cost."""
         self.now_ms, self._tick_price = now_ms, 0
 
-    # Commands
+    # Batching
 
     def fits(self, body: Run) -> bool:
-        """Whether these commands go into the run that is being gathered."""
+        """Return whether `body` fits in the current run."""
         return self._bytes + len(body) <= self.limits.run_bytes
 
     def add(self, body: Run, commands: Sequence[Entry]) -> None:
-        """Take commands, for this run or the next one."""
+        """Enqueue commands, first proposing the current run if they do not fit."""
         if self._bytes + len(body) > self.limits.run_bytes:
             self.propose()
         self._raws.append(body)
@@ -95,7 +98,7 @@ class Intake:
         self._soon()
 
     def flush(self) -> None:
-        """The end of a turn: propose what was gathered, unless it had better wait for more."""
+        """Propose the current run at the end of a turn, unless waiting is likely to yield a larger batch."""
         if self._raws:
             if not self._is_gathering and not self._look_again():
                 self.propose()
@@ -103,7 +106,7 @@ class Intake:
             self.propose()
 
     def propose(self) -> None:
-        """Give what was gathered to the engine, now."""
+        """Propose the current run immediately."""
         if self.add_last is not None:
             add_last, self.add_last = self.add_last, None
             add_last()
@@ -115,20 +118,20 @@ class Intake:
         self.hand_over(body, commands)
 
     def hand_over(self, body: bytes, commands: list[Entry], *, is_whole: bool = False) -> None:
-        """Give the engine a run that stands alone."""
-        self.take_decoded(body)  # the same bytes may wait already: a client repeats itself
+        """Submit a run directly to the engine and cache its decoded commands."""
+        self.take_decoded(body)  # A client retry may have cached identical bytes.
         self._proposed_ms = self.now_ms
         self._decoded[body] = commands, self._clock()
         self._decoded_commands += len(commands)
         self._decoded_bytes += len(body)
-        # Runs that the window cut or joined come back under other bytes, and would stay.
+        # Runs that the engine splits or merges never match their cache entries, which must be evicted here.
         while self._decoded_commands > DECODED_MAX or self._decoded_bytes > PROPOSED_BYTES_MAX:
             self.take_decoded(next(iter(self._decoded)))
         self._snapshots.proposed_bytes += len(body)
         self._engine.on_propose(Batch(body, len(commands), is_whole))
 
     def take_decoded(self, body: bytes) -> tuple[list[Entry], float] | None:
-        """The commands of a run of ours, and when they came. Once for each run; None: it is no run of ours any more."""
+        """Remove and return a run's cached commands and proposal time, or None if it is not cached."""
         decoded = self._decoded.pop(body, None)
         if decoded is not None:
             self._decoded_commands -= len(decoded[0])
@@ -137,16 +140,19 @@ class Intake:
 
     @property
     def _is_gathering(self) -> bool:
-        """While commands of ours are being decided, those that come in had better wait and go together in the next run:
-        a run costs the cluster about as much as fifty commands in it. Until the next tick at the most, so that a long
-        way to the other nodes is filled with runs all the same."""
+        """Whether to keep batching because an earlier run is in flight.
+
+        The overhead of a run equals that of about fifty commands. Batching ends at the next tick, so that runs are
+        still pipelined over high-latency links.
+        """
         engine = self._engine
         return self._proposed_ms == self.now_ms and engine.waiting > 0 and engine.takes_commands
 
     def _look_again(self) -> bool:
-        """Ask for another turn before the next run is proposed, as long as each brings a quarter more; whether it did.
+        """Defer the proposal by a turn if over a quarter of the batch is new, and return whether it was deferred.
 
-        Clients that were answered together ask again one after the other, and had better go together in this run, too.
+        Clients that received their replies together send their next requests in quick succession, and should share a
+        run again.
         """
         count = len(self._commands)
         grown, self._seen = count - self._seen, count
@@ -155,15 +161,15 @@ class Intake:
         self._soon()
         return True
 
-    # How much more may be asked
+    # Admission control
 
     def slow_down(self, ms: int) -> None:
-        """Take only a few little requests for so long, see `Limits.price_slowed`."""
+        """Limit admission to `Limits.throttled_cost_per_tick` for `duration_ms`."""
         self._slow_until_ms = self.now_ms + ms
 
     def count_price(self, count: int, price: int) -> None:
-        """So many commands are asked, and cost so much together."""
-        price = min(price, self._price_max)  # beside the dearest one there is room for little ones
+        """Charge `count` admitted commands with a total of `cost` to the budget."""
+        price = min(price, self._price_max)  # Even the most expensive request leaves the reserve for cheap ones.
         self._asked += count
         self._open_price += price
         self._tick_price += price
@@ -171,12 +177,12 @@ class Intake:
 
     @property
     def waiting(self) -> int:
-        """Commands that were asked here and are not applied, or a few more."""
+        """An upper bound on the number of admitted commands that have not been applied."""
         return len(self._commands) + self._engine.waiting + self._backlog.commands
 
     @property
     def open_price(self) -> int:
-        """What they cost, together with the reads that wait."""
+        """The total cost of pending commands and reads."""
         applied, prices = self._asked - self.waiting, self._prices
         while prices and prices[0][0] <= applied:
             self._open_price -= prices.popleft()[1]
@@ -184,8 +190,10 @@ class Intake:
 
     @property
     def room(self) -> int:
-        """What further requests may cost, so that nobody waits for long behind them. 0 or less: take only those that
-        cost little, as long as PRICE_FOR_LITTLE is not used up."""
+        """The remaining cost budget for new requests.
+
+        At 0 or below, only cheap requests are admitted. At `-CHEAP_RESERVE_COST`, none are.
+        """
         is_outrun = self.is_outrun
         if self._is_congested(self.waiting) or (is_outrun and self._snapshots.is_outrun(BYTES_FOR_LITTLE)):
             return -PRICE_FOR_LITTLE
@@ -197,21 +205,23 @@ class Intake:
 
     @property
     def has_much_to_do(self) -> bool:
-        """Clients wait because much is asked: to ask elsewhere would only add to it. Measured as in `_is_congested`."""
+        """Whether replies are delayed by load, in which case retrying elsewhere would only add to it."""
         waiting = self.waiting
         is_long = waiting * self._decoded_bytes > self.limits.run_bytes * self._decoded_commands
         return is_long or waiting >= BUSY_COMMANDS or self.room <= self.limits.price_open // 2 or self.is_outrun
 
     def _is_congested(self, waiting: int) -> bool:
-        """So much is under way here that clients should not be read now, whatever they ask for."""
+        """Return whether the backlog is large enough to stop reading from clients entirely."""
         if waiting >= self.limits.proposals // 2 or self._writes.queued_bytes >= self.limits.writes_queued_bytes // 4:
             return True
-        # All that waits is taken to be as long as the newest commands are.
+        # Estimate the pending bytes from the average size of the cached commands.
         return waiting * self._decoded_bytes > PROPOSED_BYTES_MAX * self._decoded_commands
 
     @property
     def is_outrun(self) -> bool:
-        """Clients write faster than a snapshot can be taken, or than a peer that comes back can follow. A node that
-        takes no commands reads its clients all the same, to send them elsewhere."""
+        """Whether clients are throttled for a snapshot or a lagging peer.
+
+        A node that accepts no commands is never throttled, because it must keep reading requests to redirect them.
+        """
         is_outrun = self._snapshots.is_outrun(0) or self.now_ms < self._slow_until_ms
         return is_outrun and self._engine.takes_commands

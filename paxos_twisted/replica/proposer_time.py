@@ -1,6 +1,6 @@
-"""The date at the node that proposes: stamps on clients' operations, and operations whose time has come.
+"""Timestamps and deadlines, evaluated on the proposing node.
 
-It is the only clock that applications ever see, and they see it through the log alone.
+Applications observe time only through the log, which keeps them deterministic.
 """
 
 from random import Random
@@ -14,31 +14,34 @@ from paxos_twisted.replica.cluster_clock import AgreedTime
 from paxos_twisted.statemachine.application import Application
 
 DUE_EVERY_MS: Final = 100
-"""Time between two questions for what is due. An auction ends so late at most, while a leader is there."""
+"""Interval between polls for due operations. It bounds how late an auction closes while there is a leader."""
 
 DUE_AGAIN_MS: Final = 1000
-"""What was proposed and is still due after this is proposed again: it was lost with a leader, or the session table has
-forgotten whoever proposed it."""
+"""Time after which an operation that is still due is proposed again.
+
+The first proposal may have been lost in a leader change, or its session may have expired.
+"""
 
 _encode = msgspec.msgpack.Encoder().encode
 
 Proposal = tuple[bytes, Command[Any]]
-"""A command, as bytes and decoded."""
+"""A command in encoded and decoded form."""
 
 
 class ProposerTime:
-    """One application's view of the time at one node.
+    """Source of timestamps and due operations for one node's application.
 
     Args:
-        date: what date it is, as most nodes believe.
-        rng: draws the client ids under which the node proposes what is due.
+        application: The replicated application.
+        cluster_clock: The source of wall-clock time.
+        rng: Generates the client IDs under which due operations are proposed.
     """
 
     def __init__(self, application: Application, date: AgreedTime, rng: Random) -> None:
         self.stamps = application.stamps
         self.has_deadlines = application.has_deadlines
         self.proposed = 0
-        """Operations proposed because they were due."""
+        """Number of due operations proposed so far."""
         self._application = application
         self.date = date
         self._rng = rng
@@ -46,16 +49,16 @@ class ProposerTime:
         self._birth = -1
         self._seq = 0
         self._next_ms = 0
-        self._under_way: dict[Any, int] = {}  # operation -> when it was proposed; all of them are due
+        self._under_way: dict[Any, int] = {}  # Due operation -> time of its last proposal.
 
     def stamp(self, command: Command[Any]) -> Proposal:
-        """The command with the time of now in its operation."""
+        """Return the command with the current cluster time stamped into its operation."""
         op = self._application.stamp(command.op, self.date())
         stamped: Command[Any] = Command(command.client, command.birth, command.seq, command.ack, op)
         return _encode(stamped), stamped
 
     def due(self, now_ms: int, applied: Slot) -> list[Proposal]:
-        """What this node should propose now, not stamped. `now_ms` is a monotonic clock, `applied` the last slot."""
+        """Return the unstamped commands to propose, given the monotonic time and the last applied slot."""
         if now_ms < self._next_ms or not self.date.is_known:
             return []
         self._next_ms = now_ms + DUE_EVERY_MS
@@ -73,6 +76,6 @@ class ProposerTime:
     def _proposal(self, op: Any) -> Proposal:
         self._seq += 1
         self.proposed += 1
-        # Nobody waits for the answer: each command acknowledges all before it, so none is kept.
+        # No client awaits the result, so each command acknowledges all its predecessors.
         command: Command[Any] = Command(self._client, self._birth, self._seq, self._seq, op)
         return _encode(command), command

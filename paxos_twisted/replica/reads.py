@@ -1,15 +1,14 @@
-"""Reads that take no slot, no record and no other replica's time, and are linearizable all the same.
+"""Linearizable reads that bypass the log, using the ReadIndex protocol. [rule 39]
 
-    reads ──> gathered ──> asked ───────────────> located ──────────> answered
-              (of a turn)  where to read, from    what must be here
-                           the leader             is applied
+A read passes through these stages::
 
-All reads that come while a question is under way share the next one. What a question finds out says nothing about reads
-that came after it was asked: meanwhile another leader may have been elected, and may have answered writes.
-[`paxos_twisted.consensus.read_index`; docs/protocol-rules.md, rule 39]
+    batched ──> read index requested ──> waiting for that slot to be applied ──> executed
 
-A caller that is content with an older state says how old it may be. The last question tells how fresh this replica is,
-so such reads go on for a while when no majority is there.
+Reads that arrive while a request is in flight share the next one. They cannot use the current one, because a new leader
+may have been elected and acknowledged writes since it was sent. See `paxos_twisted.consensus.read_index`.
+
+A client may allow bounded staleness. The last completed request bounds this replica's staleness, so such reads keep
+working for a while without a quorum.
 """
 
 from collections import deque
@@ -24,54 +23,59 @@ from paxos_twisted.replica.interfaces import Network
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 AGAIN_MS = 40
-"""A question without an answer is repeated after this time, and to everybody."""
+"""Time after which an unanswered request is resent. Leadership confirmations then go to all voters."""
 
 FRESH_MS = 250
-"""A node asks so often without any reads how far decisions go, for those that may be old."""
+"""Interval at which an idle node refreshes its read index, to serve bounded-staleness reads locally."""
 
 
 class Asked(Protocol):
-    """Reads that came together."""
+    """Reads that arrived together and share a staleness bound."""
 
     age_ms: int
-    """As in `paxos_twisted.protocol.client.Reads`."""
+    """The staleness bound, as in `ReadRequestBatch`."""
     price: int
 
     @property
     def reads(self) -> Sequence[Read[Any]]:
-        """What is asked."""
+        """The read requests."""
         ...
 
     def answer(self, results: Sequence[Any]) -> None:
-        """Tell the results; those of reads at which the application has failed are refusals."""
+        """Send one result per read. The result of a failed read is a `Rejection`."""
         ...
 
     def turn_away(self, direction: Callable[[int, int], Reply]) -> None:
-        """They cannot be answered here. `direction(client, seq)` says why, and where to go."""
+        """Decline the reads, sending each client the reply from `make_redirect(client, seq)`."""
         ...
 
 
 class Question:
-    """Reads, and questions of other nodes, that came in a certain time and share what is found out after it."""
+    """One read index request, shared by the local reads and peer requests that arrived before it was sent."""
 
     __slots__ = ("number", "others", "reads", "sent_ms")
 
     def __init__(self) -> None:
         self.reads: list[Asked] = []
         self.others: list[tuple[NodeId, int]] = []
-        """Who else wants to know, and the number of its question."""
+        """The `(node, request ID)` of each peer waiting for the read index."""
         self.number = 0
         self.sent_ms = 0
 
 
 class Reads:
-    """The reads of one node.
+    """Coordinator of one node's ReadIndex requests and pending reads.
 
     Args:
-        clock: milliseconds, of a clock that nobody can set.
-        date_ms: the date, for applications that want to know it.
-        direction: where a client should go that cannot be served here.
-        number: of the first question, less one. Drawn at random: no answer to an earlier life of this node may fit.
+        node: This node's ID.
+        engine: Provides the current leader and round.
+        state: The state to read from.
+        network: Transport to peers.
+        clock: Returns monotonic time in milliseconds.
+        wall_time_ms: Returns the cluster time, for applications that use timestamps.
+        make_redirect: Builds the reply for a `(client, seq)` that this node cannot serve.
+        last_request_id: Initial value of the request counter. It must be random, so that replies to an earlier
+            incarnation do not match.
     """
 
     def __init__(
@@ -87,11 +91,11 @@ class Reads:
         number: int,
     ) -> None:
         self.price = 0
-        """What the reads cost together that wait here."""
+        """Total cost of the pending reads."""
         self.answered = 0
-        """Reads, since the start."""
+        """Number of reads served so far."""
         self.sealed_round = NO_ROUND
-        """A leader of this round has proposed that others become members, and answers no reads any more."""
+        """The round in which this node proposed a reconfiguration. It issues no more read indexes in that round."""
         self._node = node
         self._engine = engine
         self._state = state
@@ -99,22 +103,22 @@ class Reads:
         self._clock = clock
         self._date_ms = date_ms
         self._direction = direction
-        self._next = Question()  # gathers what comes
-        self._open: Question | None = None  # was asked
-        self._lead: Lead | None = None  # that others are confirming; None: the leader was asked
+        self._next = Question()  # Collects newly arrived reads.
+        self._open: Question | None = None
+        self._lead: Lead | None = None  # The claim being confirmed, or None if the request went to the leader.
         self._leader = NO_NODE
-        self._sent_ms = 0  # when the question was sent last
+        self._sent_ms = 0
         self._votes: list[NodeId] = []
-        self._quick: tuple[NodeId, ...] = ()  # who confirmed the last one: they are asked first
+        self._quick: tuple[NodeId, ...] = ()  # Voters that confirmed the last request are tried first.
         self._number = number
-        self._located: deque[tuple[Slot, Question]] = deque()  # answered once that slot is applied
+        self._located: deque[tuple[Slot, Question]] = deque()  # (read index, request)
         self._ready: deque[Asked] = deque()
-        self._fresh_ms: int | None = None  # the state has everything that was answered before
+        self._fresh_ms: int | None = None  # The state includes all writes acknowledged before this time.
 
     # Inputs
 
     def take(self, asked: Asked) -> None:
-        """A client wants to know something."""
+        """Queue reads, skipping the read index if the local state is fresh enough."""
         self.price += asked.price
         if asked.age_ms and self._is_fresh(asked.age_ms):
             self._ready.append(asked)
@@ -122,7 +126,7 @@ class Reads:
             self._next.reads.append(asked)
 
     def on_message(self, message: ReadingMessage) -> None:
-        """Another node asks, or answers."""
+        """Handle a ReadIndex protocol message from a peer."""
         match message:
             case Confirm():
                 if self._engine.round <= message.rnd:
@@ -136,13 +140,13 @@ class Reads:
                     self._locate(message.slot)
 
     def on_tick(self) -> None:
-        """Time goes on."""
+        """Retry an overdue request, or refresh the read index if none is in flight."""
         now_ms = self._clock()
         asked = self._open
         if asked is not None and now_ms - self._sent_ms >= AGAIN_MS:
             self._quick = ()
             if self._engine.leader == self._leader and _term(self._where()) == _term(self._lead):
-                self._send()  # whoever was asked may be far away: an answer to the first question counts
+                self._send()  # Keep the request ID, so that a slow reply to the first attempt still counts.
             else:
                 self._open = None
                 self._next.reads[:0] = asked.reads
@@ -152,7 +156,7 @@ class Reads:
             self._ask()
 
     def flush(self, price_max: int) -> int:
-        """Ask what is to be asked, and answer what can be, for about `price_max` at most. Returns its price."""
+        """Start the next request, execute ready reads up to about `max_cost`, and return their cost."""
         if self._open is None and (self._next.reads or self._next.others):
             self._ask()
         located, applied, ready = self._located, self._state.applied, self._ready
@@ -169,7 +173,7 @@ class Reads:
         return price
 
     def give_up(self) -> None:
-        """The log has ended: whoever waits here has to ask again."""
+        """Redirect all pending reads at the end of an epoch."""
         questions = [self._open, *(question for _, question in self._located)]
         self._next.reads += [*self._ready, *(asked for one in questions if one is not None for asked in one.reads)]
         self._open = None
@@ -179,13 +183,13 @@ class Reads:
 
     @property
     def is_behind(self) -> bool:
-        """More could be answered now."""
+        """Whether reads are ready but have not been executed yet."""
         return bool(self._ready)
 
-    # Inside
+    # Internals
 
     def _where(self) -> Lead | None:
-        """Where to read, if this node leads."""
+        """Return this node's leader claim, or None if it may not issue read indexes."""
         lead = self._engine.lead
         return None if lead is None or lead.rnd == self.sealed_round else lead
 
@@ -199,7 +203,7 @@ class Reads:
         asked.answer(results)
 
     def _ask(self) -> None:
-        """Close what was gathered, and find out where to read."""
+        """Close the current batch and request a read index for it."""
         lead, leader = self._where(), self._engine.leader
         if lead is None and leader in (NO_NODE, self._node):
             self._turn_away()
@@ -235,10 +239,10 @@ class Reads:
                 self._locate(lead.slot)
 
     def _on_where(self, message: Where) -> None:
-        """Whoever asks confirms by that, for its own question."""
+        """Handle a follower's request, which also counts as its leadership confirmation for that request."""
         lead = self._where()
         if lead is None:
-            return  # it will hear who leads, and ask again
+            return  # The sender retries once it knows the current leader.
         is_vote = message.sender in lead.voters and message.rnd <= lead.rnd
         if lead.needed <= int(is_vote):
             self._network.send((message.sender,), ReadFrom(self._node, message.number, lead.slot))
@@ -246,7 +250,7 @@ class Reads:
             self._next.others.append((message.sender, message.number))
 
     def _locate(self, slot: Slot) -> None:
-        """Everything that was answered before the open question was asked stands in `slot` at the latest."""
+        """Complete the in-flight request. Every write acknowledged before it was sent is at or below `slot`."""
         question, self._open, self._lead = self._open, None, None
         assert question is not None
         for other, number in question.others:

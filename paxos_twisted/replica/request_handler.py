@@ -1,4 +1,4 @@
-"""What becomes of the commands of clients: they are taken in, refused, or sent elsewhere."""
+"""Handling of client commands, which are queued for proposal, rejected or redirected."""
 
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
@@ -19,26 +19,28 @@ if TYPE_CHECKING:
     from paxos_twisted.replica.driver import Driver
 
 RETRY_AFTER_MS = 10
-"""What clients are told to wait while there is no leader: about as long as an election takes after a crash."""
+"""Retry delay suggested to clients while there is no leader: about the duration of an election."""
 
 
 class Reception:
-    """The side of a driver that faces clients, until their commands are decided.
+    """The client-facing part of the driver, responsible for commands until they are decided.
 
     Args:
-        time: None where the application knows no dates.
+        driver: The owning driver.
+        disk: Provides the amount of free space.
+        time: The timestamp source, or None if the application does not use time.
     """
 
     def __init__(self, driver: "Driver", disk: Disk, time: ProposerTime | None) -> None:
         self.refuses_until_ms = 0
-        """On nearly full disks, while some node takes a snapshot."""
+        """Time until which commands are rejected, while disk space is low and a node is taking a snapshot."""
         self._driver = driver
         self._disk = disk
         self._time = time
         self._stamp = time.stamp if time is not None and time.stamps else None
 
     def on_requests(self, body: Run, commands: Sequence[Command[Any]], price: int = 0) -> None:
-        """Usually all of them join those that wait for the next run."""
+        """Handle a batch of commands, enqueuing it as a whole when possible."""
         driver = self._driver
         takes_commands = driver.takes_commands
         if takes_commands and not driver.reports.may_grow:
@@ -54,7 +56,7 @@ class Reception:
             self.on_request(raw, command)
 
     def on_request(self, raw: bytes, command: Command[Any] | Series[Any]) -> None:
-        """One by one: a series, a command that gets a date, or one that must go elsewhere."""
+        """Handle a single request. This is the path for operation batches, timestamps and redirects."""
         driver = self._driver
         if not driver.takes_commands:
             driver.clients.reply(command.client, self.direction(command.client, command.seq))
@@ -83,7 +85,7 @@ class Reception:
         driver.intake.add(raw, (command,))
 
     def direction(self, client: ClientId | int, seq: int) -> Reply:
-        """Where `client` should go instead: Redirect, or NoLeader when this node knows nobody who takes commands."""
+        """Build the reply for a request that this node cannot serve, naming the leader if it is known."""
         driver = self._driver
         leader = driver.leader
         client = ClientId(client)
@@ -91,7 +93,7 @@ class Reception:
         if not driver.participation.takes_part:
             return NoLeader(client, seq, RETRY_AFTER_MS, driver.participation.problem())
         if leader in (driver.node, NO_NODE):
-            if not driver.is_ordered:  # others may well serve
+            if not driver.is_ordered:  # Another replica may be able to serve.
                 why = "its disk is full" if is_full else "ask another one"
                 return NoLeader(client, seq, RETRY_AFTER_MS, f"node {driver.node} cannot serve now; {why}")
             if is_full:
@@ -100,7 +102,7 @@ class Reception:
         return Redirect(client, seq, leader, driver.addresses[leader])
 
     def hand_back(self, returned: Returned) -> None:
-        """Tell the clients of commands that this node no longer drives what it knows of them, and where to go."""
+        """Reply to the clients of commands that the engine has rejected or abandoned."""
         driver = self._driver
         body, count = returned.batch.body, returned.batch.count
         decoded = driver.intake.take_decoded(body)
@@ -128,7 +130,7 @@ class Reception:
             driver.clients.reply(client, answer)
 
     def _without_growth(self, body: Run, commands: Sequence[Command[Any]]) -> tuple[Run, Sequence[Command[Any]]]:
-        """Refuse those that need room, and return the others."""
+        """Reject the commands that need disk space, and return the rest."""
         kept: list[tuple[bytes, Command[Any]]] = []
         for raw, command in zip(split_run(body, len(commands)), commands, strict=True):
             if self._needs_room(raw, (command.op,)):
@@ -138,7 +140,10 @@ class Reception:
         return b"".join([raw for raw, _ in kept]), [command for _, command in kept]
 
     def _needs_room(self, raw: bytes, ops: Iterable[Any]) -> bool:
-        """Whether a command is too much for nearly full disks. Even one that is turned down later stands in the log."""
+        """Return whether a command must be rejected while disk space is low.
+
+        Size matters for every command, because even one that the application rejects is stored in the log.
+        """
         is_tight = self._disk.room_bytes < ORDERS_ROOM_BYTES or self._driver.now_ms < self.refuses_until_ms
         return is_tight or len(raw) > SHORT_COMMAND_BYTES or any(map(self._grows, ops))
 

@@ -1,6 +1,6 @@
-"""This node's snapshots: taken a little each tick, given to peers that lag, and fetched from one when this node lags.
+"""Incremental creation of snapshots, and their transfer to and from peers.
 
-For the messages see `paxos_twisted.consensus.state_transfer`.
+The messages are defined in `paxos_twisted.consensus.state_transfer`.
 """
 
 from collections.abc import Callable
@@ -24,32 +24,36 @@ from paxos_twisted.replica.writes import Writes
 from paxos_twisted.statemachine.replicated_state import Assembly, Picture, ReplicatedState, SnapshotError
 
 UNSAVED_BYTES_MAX = 256 * 1024
-"""With so many bytes of pieces on their way to the disk, the next piece waits: all that is written after them waits for
-them, votes too. A small state has fewer, so its snapshot takes a few ticks however slow the disk is."""
+"""Maximum size of the snapshot chunks queued for the disk, since they delay later writes such as votes.
+
+A small state fits entirely, so its snapshot takes only a few ticks even on a slow disk.
+"""
 
 TURN_S = 0.003
-"""After so long no further piece is begun in the same turn, however long the log is: clients are waiting."""
+"""Time per reactor turn after which no further chunk is serialized, which bounds client latency."""
 
 
 class Snapshots:
-    """All that a node does with snapshots.
+    """Manager that creates, serves, downloads and installs one node's snapshots.
 
     Args:
-        node: this node.
-        engine: is told when the log may be truncated.
-        own_part: the same engine, if snapshots carry a part of its own.
-        state: the replicated state.
-        disk, network: where pieces are read and sent.
-        speaks_with: whether what is sent reaches this peer.
-        writes: where records are added.
-        every: take a snapshot after this many slots.
-        newest: the durable snapshot, if any.
-        floor: the disk keeps no snapshot below this slot.
-        settle: leaves nothing decided with the engine, but not all of it is applied then.
-        once_applied: does something when all that the engine has given out until now is applied, and nothing more.
-        on_installed: the whole state was replaced by one with all that the engine has given out.
-        on_durable: told how long a snapshot took from its beginning until it was durable.
-        clock: seconds; measures that, and ends a turn that takes long. It may stand still.
+        node: This node's ID.
+        engine: Notified when the log can be compacted.
+        partial_order_engine: The same engine if it stores its own state in snapshots, and otherwise None.
+        state: The replicated state.
+        disk: Source of stored chunks and of the amount of free space.
+        network: Transport to peers.
+        is_reachable: Returns whether messages can be sent to a peer.
+        writes: Queue through which snapshots are persisted.
+        interval_slots: Number of slots between snapshots.
+        latest: The durable snapshot, if any.
+        floor: Slot below which the store discards snapshots.
+        drain_engine: Moves all decided commands from the engine to the apply queue.
+        call_when_applied: Runs a callback when exactly the commands queued so far have been applied.
+        on_installed: Called after a downloaded snapshot has replaced the state.
+        on_durable: Receives the seconds from the start of a snapshot until it became durable.
+        clock: Returns monotonic time in seconds. It need not advance.
+        limits: Resource limits.
     """
 
     def __init__(
@@ -75,16 +79,17 @@ class Snapshots:
     ) -> None:
         self._limits = limits
         self.newest = newest
-        """The newest durable snapshot."""
+        """The latest durable snapshot."""
         self.base = newest.slot if newest is not None else floor if floor == NO_SLOT else None
-        """Slot of the snapshot that the disk has after all writes; None: this state has not come from that one."""
-        self._lowest = floor if newest is None else newest.slot + 1  # that the disk would keep
+        """Slot of the stored snapshot once queued writes complete, or None if the state does not derive from it."""
+        # The store would discard a snapshot below this slot.
+        self._lowest = floor if newest is None else newest.slot + 1
         self.log_bytes = 0
-        """Commands applied since the last one was begun. The driver counts them."""
+        """Size of the commands decided since the last snapshot started. The driver updates it."""
         self.proposed_bytes = 0
-        """Commands of this node's clients since then. The driver counts them, too."""
+        """Size of the commands proposed locally since the last snapshot started. The proposal queue updates it."""
         self.is_short = False
-        """This disk is nearly full, or those of a majority are; but it still writes. The driver says so."""
+        """Whether the local disk is writable, but it or a majority of disks are nearly full. The driver sets it."""
         self._node = node
         self._engine = engine
         self._own_part = own_part
@@ -94,7 +99,7 @@ class Snapshots:
         self._speaks_with = speaks_with
         self._writes = writes
         self._every = every
-        # The first one comes earlier at two of three nodes: clients wait a little for it, and others make a majority.
+        # Stagger the nodes' first snapshots, so that a majority is not slowed down at the same time.
         self._after = max(every * (1 + node % 3) // 3, 1) if newest is None else every
         self._settle = settle
         self._once_applied = once_applied
@@ -102,25 +107,27 @@ class Snapshots:
         self._on_durable = on_durable
         self._clock = clock
         self._now_ms = 0
-        self._is_wanted = newest is None and state.applied != NO_SLOT  # it has come over a bridge
-        self._is_beginning = False  # a picture is taken once the state has what the engine says of it
+        # Restored from an epoch transition record alone.
+        self._is_wanted = newest is None and state.applied != NO_SLOT
+        self._is_beginning = False  # Waiting for the applied state to match the captured engine state.
         self._picture: Picture | None = None
-        self._pieces = 0  # of the picture, so far
-        self._pieces_bytes = 0  # the same in bytes
-        self._not_before_ms = 0  # the last one was given up
+        self._pieces = 0
+        self._pieces_bytes = 0
+        self._not_before_ms = 0
         self._newest_bytes = state.snapshot_bytes
-        self._expected_bytes = 0  # of the picture, roughly
-        self._unsaved_bytes = 0  # of pieces that are not durable
+        self._expected_bytes = 0  # Estimated size of the snapshot in progress.
+        self._unsaved_bytes = 0
         self._begun = 0.0
-        self._is_saving = False  # all pieces of the last picture are written, and it is not durable
+        self._is_saving = False  # The snapshot is fully serialized but not yet durable.
         self._laggards = Laggards(limits)
         self._incoming: Incoming | None = None
-        self._assembly: Assembly  # of what is incoming
+        self._assembly: Assembly  # Set when a download starts.
         self._installing: Slot = NO_SLOT
-        self._avoid: tuple[NodeId, Slot, int] = (NO_NODE, NO_SLOT, 0)  # whose snapshot of which slot until when
+        # (sender, slot, expiry time) of an offer to ignore.
+        self._avoid: tuple[NodeId, Slot, int] = (NO_NODE, NO_SLOT, 0)
 
     def on_tick(self, now_ms: int, *, is_disk_full: bool) -> None:
-        """Take the next piece of a snapshot that is being taken or is due, and ask again for one that did not come."""
+        """Start or continue a snapshot, and retry overdue chunk requests."""
         self._now_ms = now_ms
         self._laggards.on_tick(self._engine.told_bytes, now_ms)
         if not is_disk_full:
@@ -138,7 +145,7 @@ class Snapshots:
                 self._ask_for_pieces(incoming)
 
     def on_message(self, message: SnapshotMessage) -> None:
-        """A peer's message."""
+        """Handle a state transfer message from a peer."""
         match message:
             case SnapshotOffer():
                 self._on_offer(message)
@@ -157,14 +164,14 @@ class Snapshots:
                     self._incoming = None
                     self._avoid = sender, slot, self._now_ms + AVOID_MS
 
-    # Taking one
+    # Creating snapshots
 
     def take_soon(self) -> None:
-        """Take a snapshot soon, whatever the interval says."""
+        """Request a snapshot regardless of the configured interval."""
         self._is_wanted = True
 
     def put_off(self, until_ms: int) -> None:
-        """Begin none before."""
+        """Start no snapshot or download before `until_ms`."""
         self._not_before_ms = until_ms
 
     @property
@@ -174,42 +181,47 @@ class Snapshots:
 
     @property
     def next_bytes(self) -> int:
-        """What the snapshots to come need on the disk before the last one goes: the state grows by what is logged at
-        most, roughly."""
+        """The estimated disk space needed before the latest snapshot can be deleted.
+
+        The estimate assumes that the state grows by no more than the log does.
+        """
         if self._picture is None:
             return self._newest_bytes + self.log_bytes
         return max(self._expected_bytes - self._pieces_bytes, 0) + self.log_bytes
 
     @property
     def reserve_bytes(self) -> int:
-        """The same for two snapshots in a row: only the second one lets today's log go. It needs what the first one has
-        freed, and what the state has grown."""
+        """The estimated disk space needed for the next two snapshots.
+
+        The current log is compacted only after the second one, which reuses the space freed by the first and also needs
+        space for the state's growth.
+        """
         growth = 0 if self._picture is None else self._expected_bytes - self._newest_bytes
         return self.next_bytes + growth + self.log_bytes
 
     def is_outrun(self, spare: int) -> bool:
-        """Clients write so much faster than the snapshot grows that they should wait for its next pieces, even if they
-        may write `spare` bytes more.
+        """Return whether clients must wait for the snapshot in progress to advance.
 
-        They may write half as many bytes as it has, and half of `log_kept_bytes`. The log goes back to the snapshot
-        before, so it holds twice that at most: `log_kept_bytes`, and as much as the state. Nobody waits for the whole
-        snapshot.
+        They may write half the bytes serialized so far, plus half of `log_retention_bytes`, plus `extra_bytes`. The log
+        extends back to the previous snapshot, so it is bounded by about `log_retention_bytes` plus the size of the
+        state. Clients never wait for a whole snapshot.
         """
         most = (self._limits.log_kept_bytes + self._pieces_bytes) // 2 + spare
         return self._picture is not None and self.proposed_bytes >= most
 
     @property
     def is_awaited(self) -> bool:
-        """On nearly full disks: clients must not make the log longer until a snapshot has made it shorter."""
+        """Whether disk space is so low that the log must not grow until a snapshot has compacted it."""
         if not self.is_short or self.log_bytes < 2 * SHORT_LOG_BYTES:
             return False
         is_under_way = self._is_beginning or self._picture is not None or self._is_saving
         is_old = self.newest is None or self.newest.slot < self._state.applied
-        return is_under_way or (is_old and self._has_room(self.next_bytes))  # also while a laggard holds it up
+        # Even if a lagging peer is delaying the snapshot.
+        return is_under_way or (is_old and self._has_room(self.next_bytes))
 
     @property
     def slows_clients(self) -> bool:
-        """Clients of all nodes should wait a little for a peer that fetches what is here, see `Laggards`."""
+        """Whether all nodes should throttle clients for a peer that is catching up from this node."""
         return self._laggards.are_outrun(self.log_bytes)
 
     def _is_due(self) -> bool:
@@ -220,7 +232,7 @@ class Snapshots:
         if not slots:
             return False
         if self._laggards.need_log(self.log_bytes) and (self._laggards.are_fetching or not self._is_wanted):
-            return False  # with a newer one they would have to start again; unless this one is no good to them
+            return False  # A new snapshot would force lagging peers to start over.
         if self.is_short and self.log_bytes >= SHORT_LOG_BYTES:
             return True
         return self._is_wanted or slots >= self._after or self.log_bytes >= self._limits.log_kept_bytes // 2
@@ -240,7 +252,7 @@ class Snapshots:
         self._take_further()
 
     def _take_further(self) -> None:
-        """Take the next piece if the disk is ready for it; in a hurry, as many as it is ready for."""
+        """Serialize the next chunk if the write queue allows, or several chunks if the snapshot is urgent."""
         if not self._has_room():
             assert self._picture is not None
             self._let_go(self._picture.slot)
@@ -257,13 +269,13 @@ class Snapshots:
         return self._disk.room_bytes >= size + SNAPSHOT_ROOM_BYTES
 
     def _let_go(self, slot: Slot) -> None:
-        """Give up what is written of the snapshot of `slot`: with the first piece of another one its pieces go."""
+        """Discard the staged chunks for `slot` by staging an empty chunk of another snapshot, and back off."""
         self._writes.add(SnapshotPiece(Slot(slot + 1), 0, b""))
         self._not_before_ms = self._now_ms + self._limits.snapshot_pause_ms * (1 + (self._node - 1) % NODES_MAX)
 
     @property
     def _is_in_a_hurry(self) -> bool:
-        """The log has grown much since the snapshot was begun, and gets shorter only when the snapshot is there."""
+        """Whether the log has grown enough since the snapshot started that compaction is urgent."""
         return self.log_bytes >= self._limits.log_kept_bytes // 8 or self.is_awaited
 
     def _take_piece(self) -> None:
@@ -287,7 +299,7 @@ class Snapshots:
         self._writes.once_durable(lambda: self._on_taken(taken, begun))
 
     def _write(self, taken: SnapshotTaken) -> bool:
-        """Let a snapshot count. Returns whether the disk keeps it."""
+        """Queue the record that commits a snapshot, and return whether the store will keep it."""
         self._writes.add(taken)
         is_kept = taken.slot >= self._lowest
         if is_kept:
@@ -295,7 +307,7 @@ class Snapshots:
         return is_kept
 
     def _on_saved(self, size: int) -> None:
-        """A piece is durable. The next comes with a tick, which leaves most of the time to clients; in a hurry, now."""
+        """Account for a durable chunk. Unless the snapshot is urgent, the next chunk waits for a tick."""
         self._unsaved_bytes -= size
         if self._picture is not None and self._is_in_a_hurry and not self._unsaved_bytes:
             self._take_further()
@@ -308,10 +320,10 @@ class Snapshots:
             self._laggards.on_snapshot()
             self._engine.on_snapshot(taken.slot)
 
-    # Giving one
+    # Serving snapshots
 
     def offer(self, peer: NodeId) -> None:
-        """Offer the newest snapshot to a peer that asks for truncated slots."""
+        """Offer the latest snapshot to a peer that requested compacted slots."""
         if self.newest is not None:
             taken = self.newest
             self._network.send((peer,), SnapshotOffer(self._node, taken.slot, taken.pieces, taken.digest))
@@ -323,12 +335,12 @@ class Snapshots:
         elif self.newest is not None and self.newest.slot > slot:
             self.offer(peer)
         else:
-            self.take_soon()  # this one may have rotted: replace it
+            self.take_soon()  # The snapshot may be corrupt, so replace it.
             self.base = None
             self._laggards.on_loss()
             self._network.send((peer,), SnapshotGone(self._node, slot))
 
-    # Fetching one
+    # Downloading snapshots
 
     def _on_offer(self, offer: SnapshotOffer) -> None:
         if offer.slot <= self._engine.adu or self._installing != NO_SLOT:
@@ -342,15 +354,15 @@ class Snapshots:
             giver = self._incoming.offer.sender
             if self._incoming.offer == offer or (giver != offer.sender and self._speaks_with(giver)):
                 return
-        if self._picture is not None:  # it would be replaced at once
+        if self._picture is not None:  # The download would supersede the local snapshot.
             self._picture = None
-            self._is_wanted = True  # but perhaps nothing comes of this one
+            self._is_wanted = True  # In case the download fails.
         self._incoming = Incoming(offer, self._now_ms)
         self._assembly = Assembly(self._state, offer.slot)
         self._continue(self._incoming)
 
     def _take_in(self, incoming: Incoming, pieces: list[SnapshotPiece]) -> None:
-        """Put pieces where they belong, and write them down. They count only once `SnapshotTaken` is written."""
+        """Load and stage downloaded chunks. They take effect only when the snapshot is committed."""
         if incoming.offer.slot <= self._engine.adu:
             self._incoming = None
             return
@@ -362,7 +374,7 @@ class Snapshots:
             try:
                 self._assembly.add(piece.data)
             except SnapshotError:
-                self._incoming = None  # damaged on the way: this node will ask again
+                self._incoming = None  # The chunk is corrupt. Catch-up will trigger another offer.
                 return
             self._writes.add(piece)
             self._writes.once_durable(lambda: self._on_piece_saved(incoming))
@@ -386,22 +398,22 @@ class Snapshots:
             self._network.send((offer.sender,), SnapshotRequest(self._node, offer.slot, index))
 
     def _finish(self, offer: SnapshotOffer, assembly: Assembly) -> None:
-        """All or nothing: the whole is checked before it counts, and counts on disk before it is installed."""
+        """Verify a complete download, commit it to disk, and install it once it is durable."""
         if offer.slot <= self._engine.adu:
             return
         try:
             assembly.check(offer.digest)
         except SnapshotError:
-            return  # damaged on the way: this node will ask again
+            return  # The snapshot is corrupt. Catch-up will trigger another offer.
         if self._own_part is not None and not self._own_part.accepts_snapshot(assembly.engine_part):
-            return  # it lacks what was executed here: a later one will have it
+            return  # It lacks locally executed commands. A later snapshot will include them.
         self._installing = offer.slot
         taken = SnapshotTaken(offer.slot, offer.pieces, offer.digest)
         self.base, is_kept = None, self._write(taken)
         self._writes.once_durable(lambda: self._install(taken, assembly, is_kept=is_kept))
 
     def _install(self, taken: SnapshotTaken, assembly: Assembly, *, is_kept: bool) -> None:
-        self._settle()  # what the engine has decided meanwhile belongs to the state before it is replaced
+        self._settle()  # Pending decisions belong to the state that is about to be replaced.
         self._installing = NO_SLOT
         self.newest = taken
         self._newest_bytes = assembly.size
@@ -410,7 +422,7 @@ class Snapshots:
         self.log_bytes = 0
         part = assembly.engine_part
         if self._own_part is not None and not self._own_part.accepts_snapshot(part):
-            return  # more was executed here meanwhile; the snapshot stays good for a restart
+            return  # More commands were executed meanwhile. The snapshot is still valid for a restart.
         if taken.slot > self._engine.adu:
             self._is_beginning = False
             self._state.take_over(assembly)

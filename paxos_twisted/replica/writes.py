@@ -1,4 +1,4 @@
-"""The node's writes: numbered from 1, in order, each with what has to wait until it is durable."""
+"""Ordering of a node's disk writes, and callbacks that wait for their durability."""
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
@@ -9,58 +9,63 @@ from paxos_twisted.consensus.records import Bridge, Record, SnapshotPiece, Snaps
 from paxos_twisted.replica.interfaces import Disk
 
 _UNNUMBERED = frozenset({SnapshotPiece, SnapshotTaken, Truncated, Standing, Bridge})
-"""All records but these have a number."""
+"""Record types that are stored outside the log and so have no sequence number."""
 
 
 class Writes:
-    """Hands the records of a turn to the disk as one write: the engine's, and what the node itself wants to remember.
+    """Queue that combines a turn's engine and node records into one write, numbered from 1.
 
     Args:
-        disk: the log.
-        last_record: number of the last record in it.
-        soon: sees to it that `submit` is called at the end of this turn.
+        disk: The storage to write to.
+        last_record: Sequence number of the last record in the log.
+        flush_soon: Schedules a call to `submit` for the end of this reactor turn.
+        limits: Resource limits.
     """
 
     def __init__(self, disk: Disk, last_record: int, soon: Callable[[], None], limits: Limits = LIMITS) -> None:
         self.last_no = 0
-        """Number of the last write handed to the disk."""
+        """Number of the last submitted write."""
         self.durable_no = 0
-        """Every write up to here is durable."""
+        """Number up to which all writes are durable."""
         self.engine_no = 0
-        """The same in the numbers of the engine, which counts only writes with records of its own."""
+        """The last durable write in the engine's numbering, which counts only writes with engine records."""
         self.durable_record = last_record
-        """Number of the last record that is durable: what this node may tell its peers of its log."""
+        """Sequence number of the last durable record, as reported to peers."""
         self.queued_bytes = 0
-        """Commands that are handed over and not durable."""
+        """Size of the commands that are submitted but not yet durable."""
         self._disk = disk
         self._queued_bytes_max = limits.writes_queued_bytes
         self._last_record = last_record
         self._soon = soon
-        self._queue: deque[tuple[int, int, int, int]] = deque()  # (number, engine's number, last record, bytes)
+        # (write number, engine write number, last record, bytes)
+        self._queue: deque[tuple[int, int, int, int]] = deque()
         self._own: list[Record] = []
-        self._rider: Record | None = None  # goes first, so it is older than all of `_own`
-        self._waiting: deque[tuple[int, Callable[[], None]]] = deque()  # (number, what to do once it is durable)
+        self._rider: Record | None = None  # Written first, since it predates all of `_node_records`.
+        self._waiting: deque[tuple[int, Callable[[], None]]] = deque()  # (write number, callback)
         self._is_behind = False
 
     def add(self, *records: Record) -> None:
-        """Records of the node itself, for the next write."""
+        """Queue records that do not come from the engine, and schedule a write."""
         self._own.extend(records)
         self._soon()
 
     def add_to_next(self, record: Record) -> None:
-        """The same, but no write is made for it alone: votes would wait behind that. It may replace the one before."""
+        """Attach a record to the next write without scheduling one, which could delay votes.
+
+        The record may replace a previously piggybacked one.
+        """
         if self._own:
             self._own.append(record)
         else:
             self._rider = record
 
     def once_durable(self, action: Callable[[], None]) -> None:
-        """Do `action` when the records added so far are durable. To be called after `add`."""
+        """Call `callback` once the records added so far are durable. This must follow a call to `add`."""
         assert self._own
         self._waiting.append((self.last_no + 1, action))
 
     def submit(self, records: Sequence[Record], engine_no: int) -> None:
-        """Write what was added and the engine's `records`, which it calls its write `engine_no`."""
+        """Submit the queued records and the engine's `records` as one write."""
         if not (records or self._own):
             return
         size = sum(map(size_of_values, records))
@@ -70,7 +75,7 @@ class Writes:
             self._own.insert(0, self._rider)
             self._rider = None
         if self._own:
-            # Truncated comes last: whatever is to survive it is written before.
+            # The engine's truncation record must come after everything that is to survive it.
             records = [*self._own, *records]
             self._own = []
         self.last_no += 1
@@ -82,7 +87,7 @@ class Writes:
         self._disk.submit(self.last_no, records)
 
     def on_persisted(self, number: int) -> bool:
-        """All writes up to `number` are durable. Returns whether `engine_no` has grown."""
+        """Mark writes up to `write_no` as durable, and return whether they included a new engine write."""
         self.durable_no = max(self.durable_no, number)
         before = self.engine_no
         while self._queue and self._queue[0][0] <= number:
@@ -92,12 +97,12 @@ class Writes:
         return self.engine_no > before
 
     def due(self) -> Iterator[Callable[[], None]]:
-        """What waited for writes that are durable now, each once."""
+        """Remove and yield the callbacks whose writes are durable."""
         while self._waiting and self._waiting[0][0] <= self.durable_no:
             yield self._waiting.popleft()[1]
 
     def is_behind(self) -> bool:
-        """Whether the disk falls behind without end: so from half of what may be queued on, until it has caught up."""
+        """Return whether the disk is backlogged: true from half the queue limit until it drains below an eighth."""
         if self.queued_bytes >= self._queued_bytes_max // 2:
             self._is_behind = True
         elif self.queued_bytes < self._queued_bytes_max // 8:

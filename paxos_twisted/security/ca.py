@@ -1,16 +1,17 @@
-"""The small authority of a cluster: it makes the certificates with which nodes and users prove who they are.
+"""The cluster's certificate authority (CA), which issues node and user certificates.
 
-    certs/ca.crt                     whom to trust
-    certs/ca.key             0600    signs; it is needed where certificates are made, and never on another machine
-    certs/ca.dates                   when it has made certificates for whom, so that each can be taken back
-    certs/ca.revoked                 the nodes that nobody is to believe any more
-    certs/node-1.crt, .key   0600    of each node
-    certs/operator.crt, .key 0600    of whoever has made the cluster
+It manages these files, which `paxos_twisted.security.identity` reads::
 
-`paxos_twisted.security.identity` reads them. Playbooks make them with the source of the project and the library
-`cryptography`:
+    certs/ca.crt                     the trust anchor
+    certs/ca.key             0600    the signing key; never copy it to another host
+    certs/ca.dates                   the issue time of every certificate, for revocation
+    certs/ca.revoked                 nodes whose certificates are revoked
+    certs/node-1.crt, .key   0600    one pair per node
+    certs/operator.crt, .key 0600    the administrator's credentials
 
-    python -m paxos_twisted.security.ca CERTS CLUSTER NODE=HOST,HOST NODE=HOST …
+The playbooks run this module from the source tree, with `cryptography` as its only dependency::
+
+    python -m paxos_twisted.security.ca CERTS CLUSTER NODE=HOST,HOST NODE=HOST ...
 """
 
 import datetime as dt
@@ -34,20 +35,20 @@ from paxos_twisted.security.identity import AUTHORITY, DATES, SERIAL_BITS, USERS
 DAYS: Final = 365
 AUTHORITY_DAYS: Final = 3650
 DAYS_LEFT: Final = 60
-"""A certificate that ends sooner is made anew, wherever one would be made if it were missing."""
+"""Remaining validity below which `issue_certificates` renews a certificate."""
 
 ANY_NODE: Final = "paxosnode"
-"""A host name in the certificates of all nodes: Prometheus and curl can ask for it, wherever a node is."""
+"""Host name in every node certificate, which Prometheus and curl can verify regardless of the address."""
 
 AHEAD: Final = dt.timedelta(days=1)
-"""They begin in the past: clocks differ."""
+"""Amount by which the validity period is backdated, to tolerate clock skew."""
 
 
 class Issued(NamedTuple):
-    """A certificate in the folder."""
+    """Summary of a certificate file."""
 
     name: str
-    """Of its files: ca, node-1, operator …"""
+    """File name without the suffix, such as "ca", "node-1" or "operator"."""
     uri: str
     ends: dt.datetime
 
@@ -61,17 +62,22 @@ def issue(
     anew: bool = False,
     days: int = DAYS,
 ) -> list[str]:
-    """Make what a cluster lacks, the authority included, and what ends soon. Returns the names of what was made.
+    """Issue missing certificates and renew those that expire soon, creating the CA if necessary.
 
     Args:
-        users: who has a certificate; those who have one in the folder are looked after, too.
-        nodes: the hosts of each node. Its certificate names them for browsers; our programs do not look.
-        anew: make all of them, except for the authority.
-        days: how long the new ones last.
+        directory: The certificate directory.
+        cluster: The cluster name, used when creating the CA.
+        nodes: The host names or IP addresses of each node. Only browsers and other external tools verify them.
+        users: Users who need a certificate, in addition to those who already have one in the directory.
+        force: Whether to reissue all certificates except that of the CA.
+        days: Validity period of the new certificates.
+
+    Returns:
+        The names of the issued certificates.
 
     Raises:
-        IdentityError: the authority's key is not here, or a user cannot be called so.
-        OSError: the folder cannot be written.
+        IdentityError: The CA key is missing, or a user name is invalid.
+        OSError: The directory cannot be written.
     """
     folder.mkdir(mode=0o755, parents=True, exist_ok=True)
     certificate, key = folder / f"{AUTHORITY}.crt", folder / f"{AUTHORITY}.key"
@@ -96,7 +102,7 @@ def issue(
 
 
 def issued(folder: Path) -> list[Issued]:
-    """What is in the folder, the authority first."""
+    """List the certificates in `directory`, with the CA first."""
     found = []
     for file in sorted(folder.glob("*.crt"), key=lambda file: (file.stem != AUTHORITY, file.stem)):
         certificate = x509.load_pem_x509_certificate(file.read_bytes())
@@ -112,7 +118,7 @@ def _is_due(file: Path) -> bool:
 
 
 def _found(certificate: Path, key: Path, cluster: str) -> None:
-    """Make an authority. Its name tells this cluster from all others that are called the same."""
+    """Create a CA. A random suffix distinguishes it from those of other clusters with the same name."""
     name = f"{cluster.lower()}-{secrets.token_hex(8)}"
     own = ec.generate_private_key(ec.SECP256R1())
     builder = _builder(_named(name), _named(name), own.public_key(), f"spiffe://{name}", [], AUTHORITY_DAYS)
@@ -194,7 +200,7 @@ def _write_key(file: Path, key: ec.EllipticCurvePrivateKey) -> None:
 
 
 def _write(file: Path, data: bytes, mode: int) -> None:
-    """Write a file that is there as a whole, or not at all."""
+    """Create or replace a file atomically, with the given permissions."""
     unfinished = file.with_name(f".{file.name}.{secrets.token_hex(4)}")
     with open(os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as out:
         out.write(data)
@@ -202,7 +208,7 @@ def _write(file: Path, data: bytes, mode: int) -> None:
 
 
 def main(folder: str, cluster: str, *words: str) -> None:
-    """Make what is missing, or with `--anew` everything, and say what was made, for playbooks."""
+    """Issue the certificates that are due, or all of them with `--force`, and print their names."""
     hosts = {int(word.partition("=")[0]): word.partition("=")[2].split(",") for word in words if word != "--anew"}
     print(" ".join(issue(Path(folder), cluster, hosts, anew="--anew" in words)))
 

@@ -1,14 +1,12 @@
-"""Who we are to others, and whom we believe: certificates that the cluster's own authority has signed.
+"""Loading of TLS credentials, and verification of certificates signed by the cluster's CA.
 
-A certificate names its owner by one URI, as SPIFFE writes it. Nothing else in it is read, least of all the names of
-hosts: a node may move to another address.
+A certificate identifies its subject by one SPIFFE URI. Host names are ignored, so a node can change its address::
 
     spiffe://local-3f9ab2c41d07e58a/node/3      node 3 of that cluster
     spiffe://local-3f9ab2c41d07e58a/user/ann    a person or a program
 
-An identity is three files in one folder, `certs` beside cluster.yml: NAME.crt, NAME.key, and ca.crt with whom to trust.
-Users may have a token instead: NAME.token, one line. `paxos_twisted.server.clients.authentication` knows what it is
-worth.
+An identity consists of NAME.crt, NAME.key and ca.crt in the `certs` directory next to cluster.yml. A user may instead
+have a one-line NAME.token, which `paxos_twisted.server.clients.authentication` verifies.
 """
 
 import math
@@ -25,73 +23,75 @@ from paxos_twisted.common.principal import NODE, OPERATOR, RENEW, USER, Stranger
 from paxos_twisted.common.sanitize import visible
 
 FOLDER: Final = "certs"
-"""Beside cluster.yml."""
+"""Name of the certificate directory next to cluster.yml."""
 
 AUTHORITY: Final = "ca"
 
 PROMETHEUS: Final = "prometheus"
-"""May see the pages of nodes without having been let in: they are needed most when the cluster can decide nothing."""
+"""Built-in monitoring user. It needs no user table entry, so monitoring also works without a quorum."""
 
 
 USERS: Final = re.compile(rf"(?!{AUTHORITY}$|{NODE}-)[a-z0-9][a-z0-9._-]{{0,62}}")
-"""What a user can be called. His files stand beside those of the authority and the nodes."""
+"""Pattern of valid user names. It excludes names that would collide with CA or node files."""
 
 NO_CHECK_TIME: Final = ssl.VerifyFlags(0x200000)
-"""X509_V_FLAG_NO_CHECK_TIME: we look at dates ourselves, as a node's may be over."""
+"""X509_V_FLAG_NO_CHECK_TIME. Expiry is checked by `Credentials.verify`, which gives nodes a grace period."""
 
 SERIAL_BITS: Final = 64
-"""Random bits of a certificate's serial number. Before them stands when it was issued, in milliseconds since 1970: so
-"all that were issued before" can be taken back, and no node has to keep a list."""
+"""Number of random low bits in a certificate's serial number.
+
+The high bits are the issue time in Unix milliseconds. This allows revoking all certificates issued before a given time
+without keeping a revocation list.
+"""
 
 DATES: Final = f"{AUTHORITY}.dates"
-"""The file with a line for each certificate that was made: its name and that date, be it right or wrong."""
+"""File that records the name and issue time of each certificate, one per line."""
 
 REVOKED: Final = f"{AUTHORITY}.revoked"
-"""The file with a line for each node whose certificate was taken back, such as "node-4". There may be none."""
+"""Optional file that lists the nodes with revoked certificates, one per line, such as "node-4"."""
 
 DAY_S: Final = 86_400
 NODE_GRACE_S: Final = 30 * DAY_S
-"""So long after its end a node's certificate is accepted: a date alone must not end a cluster."""
+"""Time for which an expired node certificate is still accepted, so that expiry causes no sudden outage."""
 
 TOKEN: Final = ".token"
-"""What the name of a file with a token ends with."""
 
 WARN_S: Final = 30 * DAY_S
-"""So long before its end the owner of a certificate is told."""
+"""Remaining validity at which expiry warnings start."""
 
 LOOK_S: Final = 10.0
-"""New files are noticed after so long at the latest, by whoever makes or takes a connection."""
+"""Minimum interval between checks for changed credential files. Checks happen when credentials are used."""
 
 
 class IdentityError(ValueError):
-    """A certificate, a key or an authority cannot be used. The text is a sentence for people."""
+    """A certificate, key or CA is unusable. The message is suitable for end users."""
 
 
 GUEST: Final = Who("", "somebody", "without a certificate")
-"""Whoever shows none on an encrypted connection."""
+"""The principal of a TLS client that presents no certificate."""
 
 Certificate = Mapping[str, Any]
-"""As `ssl.SSLObject.getpeercert` returns it."""
+"""A decoded certificate, as returned by `ssl.SSLObject.getpeercert`."""
 
 
 class Papers(NamedTuple):
-    """An identity as it stood in its files at one time, tried out."""
+    """An immutable, validated set of TLS credentials."""
 
     file: Path
     who: Who
     ends_s: float
-    """When the certificate ends, since 1970."""
+    """Expiry time of the certificate in Unix seconds."""
     dials: ssl.SSLContext
     accepts: ssl.SSLContext
-    """The other side may show a certificate, or be a GUEST."""
+    """Context for inbound connections. Client certificates are optional."""
     revoked: frozenset[str] = frozenset()
-    """Nodes that we do not believe any more, by `Who.name`."""
+    """The `Principal.name` of each node whose certificate is revoked."""
 
     def recognise(self, certificate: Certificate) -> Who:
-        """Who has shown this certificate, which an authority that we trust has signed.
+        """Return the principal of a certificate whose signature TLS has already verified.
 
         Raises:
-            Stranger: it names nobody of this cluster, or has ended.
+            AuthenticationError: The certificate has expired or identifies no principal of this cluster.
         """
         who = who_in(certificate)
         if who is None:
@@ -104,10 +104,10 @@ class Papers(NamedTuple):
         return who
 
     def recognise_node(self, certificate: Certificate, node: int | None) -> Who:
-        """The same of somebody whom we have dialled: `node`, or any node.
+        """Verify that a server's certificate belongs to `node`, or to any node if that is None.
 
         Raises:
-            Stranger: it is another one, or a user, or nobody of this cluster; or its certificate was taken back.
+            AuthenticationError: The certificate is expired, revoked or belongs to a different principal.
         """
         who = self.recognise(certificate)
         if who.kind != NODE or who.name != str(node or who.name):
@@ -118,7 +118,7 @@ class Papers(NamedTuple):
 
     @property
     def warning(self) -> str:
-        """What its owner should know of its end; empty: nothing yet."""
+        """A warning if the certificate has expired or expires soon, and otherwise an empty string."""
         left_s = self.ends_s - time.time()
         if left_s > WARN_S:
             return ""
@@ -132,7 +132,7 @@ MAKE: Final = (
 
 
 def who_in(certificate: Certificate) -> Who | None:
-    """Whom a certificate names; None: nobody whom we could know."""
+    """Return the principal in a certificate's SPIFFE URI, or None if it has no valid one."""
     uris = [value for kind, value in certificate.get("subjectAltName", ()) if kind == "URI"]
     parts = uris[0].removeprefix("spiffe://").split("/") if len(uris) == 1 else []
     if len(parts) != 3 or parts[1] not in (NODE, USER) or not all(parts):
@@ -142,7 +142,7 @@ def who_in(certificate: Certificate) -> Who | None:
 
 
 def dates_of(folder: Path, name: str) -> list[int]:
-    """When certificates of this name were issued, as far as the folder tells; the latest date last."""
+    """Return the recorded issue times of the certificates for `name`, in ascending Unix milliseconds."""
     try:
         text = (folder / DATES).read_text("ascii", "replace")
     except OSError:
@@ -151,10 +151,10 @@ def dates_of(folder: Path, name: str) -> list[int]:
 
 
 def _revoked_in(folder: Path) -> frozenset[str]:
-    """The nodes whose certificates were taken back, as far as the folder tells.
+    """Return the node IDs in the directory's revocation file, as strings.
 
     Raises:
-        IdentityError: the file is there, and cannot be read or holds something else.
+        IdentityError: The file exists but is unreadable or malformed.
     """
     file, entry = folder / REVOKED, re.compile(rf"{NODE}-([1-9]\d*)")
     try:
@@ -169,17 +169,17 @@ def _revoked_in(folder: Path) -> frozenset[str]:
 
 
 def end_of(certificate: Certificate) -> float:
-    """When it ends, in seconds since 1970."""
+    """Return a certificate's expiry time in Unix seconds."""
     return float(ssl.cert_time_to_seconds(certificate["notAfter"]))
 
 
 def day(time_s: float) -> str:
-    """A date for people."""
+    """Format a Unix time as a human-readable UTC date."""
     return time.strftime("%-d %B %Y", time.gmtime(time_s))
 
 
 def why_not(error: ssl.SSLError) -> str:
-    """Why there is no encrypted connection, as a sentence about the other side: "it …"."""
+    """Return a human-readable explanation of a failed TLS connection."""
     reason = error.reason or str(error)
     if isinstance(error, ssl.SSLCertVerificationError):
         return "its certificate was signed by another authority than ours: it belongs to another cluster"
@@ -195,14 +195,17 @@ def _plain(reason: str) -> str:
 
 
 class Identity:
-    """The papers of one node or user. They are read again when their files have changed; if the new ones cannot be
-    used, those before stay, and `on_trouble` is told why. Once a day it is told, too, that their end is near.
+    """The credentials of a node or user, reloaded when their files change.
+
+    If the new files are invalid, the previous credentials remain in use.
 
     Args:
-        file: the certificate; with a `token` that of the authority.
+        file: The certificate, or the CA certificate if `token` is given.
+        on_warning: Receives reload errors, and a daily warning when the certificate is about to expire.
+        token: The authentication token of a user without a certificate.
 
     Raises:
-        IdentityError: they cannot be used now.
+        IdentityError: The credentials cannot be loaded.
     """
 
     def __init__(self, file: Path, on_trouble: Callable[[str], object] = lambda text: None, *, token: str = "") -> None:
@@ -213,11 +216,11 @@ class Identity:
         self._papers = read(file)
         self._look_at_s = time.monotonic() + LOOK_S
         self._warn_at_s = 0.0
-        self._witnesses: dict[int, str] = {}  # who was the first to say that a node's certificate was taken back
+        self._witnesses: dict[int, str] = {}  # Node -> first node to report its revocation.
 
     @property
     def user(self) -> str:
-        """The name of a user; empty: a node."""
+        """The user name, or "" for a node."""
         if self.token:
             return self.token.partition(":")[0]
         who = self.papers.who
@@ -225,7 +228,7 @@ class Identity:
 
     @property
     def papers(self) -> Papers:
-        """As they are now."""
+        """The current credentials, reloaded first if a periodic check finds that the files have changed."""
         if time.monotonic() >= self._look_at_s:
             self._look_at_s = time.monotonic() + LOOK_S
             stamps = _stamps(self._file)
@@ -241,14 +244,17 @@ class Identity:
         return self._papers
 
     def revoke(self, nodes: Iterable[int], witness: str) -> None:
-        """The node `witness` says that the certificates of these were taken back. We believe what two nodes have said:
-        one may be the thief, who wants us to leave the true ones."""
+        """Record that the node `witness` reports the certificates of `nodes` as revoked.
+
+        A revocation takes effect only when two different nodes have reported it. Otherwise, an attacker with one stolen
+        key could make a client distrust the legitimate nodes.
+        """
         confirmed = {str(node) for node in nodes if self._witnesses.setdefault(node, witness) != witness}
         self._papers = self._papers._replace(revoked=self._papers.revoked | confirmed)
 
 
 def _successor(old: Papers) -> Papers:
-    """What stands in the same files now, unless others would refuse it in place of the old one."""
+    """Reload the credentials, rejecting a different principal or an expired certificate that ends earlier."""
     new = read(old.file)
     if str(new.who) != str(old.who):
         raise IdentityError(f"{new.file} names {visible(str(new.who))}, not {old.who}")
@@ -258,13 +264,13 @@ def _successor(old: Papers) -> Papers:
 
 
 def my_identity(folder: Path, given: str | None = None) -> Identity:
-    """The identity that a program of this account shows to the cluster whose `certs` are in `folder`.
+    """Load the identity that a client presents to the cluster.
 
-    It is the one whose certificate or token is in the file `given`, or named by PAXOS_IDENTITY; the token PAXOS_TOKEN;
-    else the operator's, or the only user's. On the machine of a node, where there is none, it is the node's own.
+    The first available source is used: the certificate or token file `path`, the file in PAXOS_IDENTITY, the token in
+    PAXOS_TOKEN, and finally the credentials in `directory` of the operator, the only user or a node.
 
     Raises:
-        IdentityError: there is none, or no key that can be read; or there are several.
+        IdentityError: No readable credentials exist, or the choice is ambiguous.
     """
     given = given or os.environ.get("PAXOS_IDENTITY")
     if not given and (token := os.environ.get("PAXOS_TOKEN")):
@@ -274,10 +280,10 @@ def my_identity(folder: Path, given: str | None = None) -> Identity:
 
 
 def with_token(folder: Path, token: str) -> Identity:
-    """The identity of a user who has no certificate, but a token.
+    """Create the identity of a user who authenticates with a token.
 
     Raises:
-        IdentityError: nobody says whom to trust.
+        IdentityError: The CA certificate in `directory` is missing or invalid.
     """
     return Identity(folder / f"{AUTHORITY}.crt", token=token.strip())
 
@@ -311,18 +317,18 @@ def _own_file(folder: Path) -> Path:
 
 
 def node_file(folder: Path, node: int) -> Path:
-    """Where the certificate of a node is."""
+    """Return the path of a node's certificate."""
     return folder / f"{NODE}-{node}.crt"
 
 
 def read(file: Path) -> Papers:
-    """Read an identity, and try it out: it must be able to prove itself to itself.
+    """Load credentials and validate them with an in-memory TLS handshake.
 
     Raises:
-        IdentityError: it cannot be used.
+        IdentityError: A file is missing, invalid or insufficiently protected.
     """
     key, authority = file.with_suffix(".key"), file.with_name(f"{AUTHORITY}.crt")
-    is_guest = file == authority  # who has a token in place of a certificate
+    is_guest = file == authority  # Token users have no certificate of their own.
     for part in (file,) if is_guest else (file, key, authority):
         try:
             mode = stat.S_IMODE(part.stat().st_mode)
@@ -348,12 +354,12 @@ def read(file: Path) -> Papers:
         return Papers(file, Who(cluster, *GUEST[1:]), math.inf, dials, accepts, revoked=revoked)
     try:
         for context in dials, accepts:
-            context.load_cert_chain(file, key, password=b"")  # else it would ask at the terminal, and wait
+            context.load_cert_chain(file, key, password=b"")  # The empty password prevents an interactive prompt.
     except ssl.SSLError as error:
         same = "KEY_VALUES_MISMATCH" in str(error)
         text = f"{key} is not the key of {file}" if same else f"{file} or {key} is damaged, or has a passphrase"
         raise IdentityError(text) from error
-    except OSError as error:  # it is being replaced
+    except OSError as error:  # The file may be in the middle of being replaced.
         raise IdentityError(f"{file} or {key} cannot be read: {error.strerror}") from error
     try:
         certificate = _seen_by_itself(dials, accepts)
@@ -368,18 +374,18 @@ def read(file: Path) -> Papers:
 def _context(kind: int, authority: Path) -> ssl.SSLContext:
     context = ssl.SSLContext(kind)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # `Papers.recognise` looks at names
+    context.check_hostname = False  # `Credentials.verify` checks the SPIFFE URI instead.
     context.verify_mode = ssl.CERT_REQUIRED
     context.verify_flags |= NO_CHECK_TIME
-    context.set_ecdh_curve("prime256v1")  # with OpenSSL 3.0 a handshake takes two to three times as long by default
+    context.set_ecdh_curve("prime256v1")  # OpenSSL 3.0's default makes handshakes two to three times slower.
     if kind == ssl.PROTOCOL_TLS_SERVER:
-        context.num_tickets = 0  # nobody is recognised by an earlier visit, when other certificates may have counted
+        context.num_tickets = 0  # Disable resumption, which could outlive a change of certificates.
     context.load_verify_locations(authority)
     return context
 
 
 def _seen_by_itself(dials: ssl.SSLContext, accepts: ssl.SSLContext) -> Certificate:
-    """The certificate of a context, as the other side sees it."""
+    """Perform an in-memory handshake and return the server certificate that the client receives."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     client = dials.wrap_bio(to_client, to_server)
     server = accepts.wrap_bio(to_server, to_client, server_side=True)
@@ -392,7 +398,7 @@ def _seen_by_itself(dials: ssl.SSLContext, accepts: ssl.SSLContext) -> Certifica
 
 
 def _stamps(file: Path) -> list[tuple[int, ...] | None]:
-    """What changes when the files do, or who may read them."""
+    """Return file metadata that changes whenever the credentials or their permissions do."""
     stamps: list[tuple[int, ...] | None] = []
     for part in file, file.with_suffix(".key"), file.with_name(f"{AUTHORITY}.crt"), file.with_name(REVOKED):
         try:

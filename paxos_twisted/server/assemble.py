@@ -1,4 +1,4 @@
-"""Makes the parts of a node from what its log held, and joins them."""
+"""Construction and wiring of a node's components from its recovered log."""
 
 import os
 import random
@@ -40,7 +40,7 @@ from paxos_twisted.transport.transport import Sockets
 
 
 class Parts(NamedTuple):
-    """What a node consists of once its log has been read."""
+    """The components that a node builds after log recovery, and again for each new epoch."""
 
     driver: Driver
     links: PeerLinks
@@ -50,7 +50,7 @@ class Parts(NamedTuple):
 
 
 def message_type(config: Config) -> Any:
-    """The union of all messages between the nodes of this cluster."""
+    """Return the union of all peer message types for the configured engine."""
     return ENGINES[config.shared.engine].message_type | TransferMessage | ReadingMessage
 
 
@@ -73,11 +73,14 @@ def assemble(
     before: Parts | None = None,
     learned: ReplicatedState | None = None,
 ) -> Parts:
-    """Make and join the parts. Nothing is sent or dialled yet. `before`: those of the epoch before, of which state and
-    clients stay; unless the node has `learned` another state, of this `application`.
+    """Build and connect a node's components without starting any network activity.
+
+    On an epoch transition, `previous` contains the components of the old epoch, whose replicated state and client port
+    are reused. A promoted learner also passes `learner_state`, which must belong to `application`, and gets a new
+    client port.
 
     Raises:
-        SnapshotError: the snapshot does not decode, though its digest is right: it is of another version.
+        SnapshotError: The snapshot has a valid digest but cannot be decoded by this version.
     """
     shared = config.shared
     kind = ENGINES[shared.engine]

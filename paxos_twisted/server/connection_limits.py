@@ -1,18 +1,18 @@
-"""Room for strangers: who may be connected to a node, how much it holds for them, and who goes when there is no more.
+"""Limits on inbound connections and the memory they use.
 
-Whoever comes is let in. What goes instead:
+New connections are always accepted. At a limit, the node evicts an existing connection:
 
-    places of            at the limit goes
-    newcomers            the oldest (these connections are unauthenticated or closing)
-    clients              the one that was silent for longest
-    operators            nobody: a further one takes the place of a client
-    bytes of all these   of those who hold more than half an equal share, the one that was silent for longest
+    limit              evicted connection
+    unauthenticated    the oldest (this pool also holds closing connections)
+    clients            the least recently active
+    operators          none; additional operators count as clients
+    total memory       the least recently active of those that use more than half an equal share
 
-Where there are several users, it is always a connection of the one who has most.
-Operators have shown the operator's certificate or token. Peers are in none of these lists: there is one of each.
+With several users, the evicted connection belongs to the user with the highest usage. Operators authenticate with the
+operator's certificate or token. Authenticated peers are exempt, since each has one inbound connection.
 
-Nothing is added up for each frame. Room only counts what moves through all connections, and looks at what they hold
-after every sixteenth part of the budget: it cannot have grown by more than that.
+Memory is not tracked per frame. The limiter counts total traffic and measures usage after every sixteenth of the
+budget, which bounds how much the buffers can grow between checks.
 """
 
 from collections import Counter, OrderedDict
@@ -33,17 +33,19 @@ if TYPE_CHECKING:
     from paxos_twisted.server.framing import FrameConnection
 
 LOOK_BYTES: Final = STRANGERS_BYTES_MAX // 16
-"""After so much has moved, Room looks at what is held."""
+"""Bytes of traffic between two checks of the memory budget."""
 
 DESCRIPTORS_WANTED: Final = (
     2 * HANDSHAKES_MAX + CLIENT_CONNECTIONS_MAX + OPERATOR_CONNECTIONS_MAX + DESCRIPTORS_RESERVED
 )
-"""Open files with which a node has all its places. What is closed is gone in the next turn only, so newcomers count
-twice."""
+"""File descriptor limit at which all connection pools have their full capacity.
+
+Unauthenticated connections count twice because an evicted socket is closed only in the next reactor turn.
+"""
 
 
 class Places(OrderedDict["FrameConnection", None]):
-    """Connections of one kind, the one that was silent for longest first."""
+    """A pool of connections, ordered from least to most recently active."""
 
     def __init__(self, name: str, most: int) -> None:
         super().__init__()
@@ -53,11 +55,11 @@ class Places(OrderedDict["FrameConnection", None]):
 
 
 class Room:
-    """Keeps the lists above.
+    """Enforcer of the connection and memory limits.
 
     Args:
-        close: counts (reason, text) and closes a connection at once.
-        descriptors: how many files this process may have open.
+        evict: Called with (connection, reason, detail) to record an eviction and abort the connection.
+        fd_limit: The process's limit on open file descriptors.
     """
 
     def __init__(self, close: Callable[["FrameConnection", str, str], None], descriptors: int) -> None:
@@ -67,13 +69,13 @@ class Room:
         self.clients = Places("clients", min(CLIENT_CONNECTIONS_MAX, free - 2 * newcomers))
         self.operators = Places("operators", OPERATOR_CONNECTIONS_MAX)
         self.moved = 0
-        """Bytes that came or were sent since the last look."""
+        """Bytes received or sent since the last memory check."""
         self.holds: Callable[[], Iterable[tuple[FrameConnection, int]]] = tuple
-        """What is held for connections elsewhere, in bytes: requests that wait, sessions, followed topics."""
+        """Callback that yields (connection, bytes) for queued requests, sessions and subscriptions."""
         self._close = close
 
     def admit(self, connection: "FrameConnection", places: Places, user: int = 0) -> None:
-        """Give a connection a place of this kind, in place of the one that it has. If all are taken, another goes."""
+        """Move a connection into `pool`, evicting another connection if the pool is full."""
         self.leave(connection)
         if len(places) >= places.most:
             ((greedy, _),) = places.by_user.most_common(1)
@@ -86,14 +88,14 @@ class Room:
         connection.places, connection.user = places, user
 
     def leave(self, connection: "FrameConnection") -> None:
-        """A connection has ended, or is that of a peer."""
+        """Remove a connection from its pool, if it is in one."""
         if connection.places is not None:
             del connection.places[connection]
             connection.places.by_user[connection.user] -= 1
             connection.places = None
 
     def look(self) -> None:
-        """Close connections until what all of them hold is within the budget."""
+        """Evict connections until their total memory usage is within the budget."""
         self.moved = 0
         held = {one: one.held_bytes for places in (self.newcomers, self.clients, self.operators) for one in places}
         for connection, size in self.holds():

@@ -1,4 +1,4 @@
-"""All TCP connections of a node together: what they share, how they end together, and what went wrong with them."""
+"""Tracking, shutdown and rejection counting for a node's framed TCP connections."""
 
 from collections.abc import MutableMapping
 from typing import TYPE_CHECKING
@@ -17,14 +17,16 @@ _log = Logger()
 
 
 class Connections:
-    """The connections that are alive, and the clock and the turn that they share.
+    """The open connections of a node, and the clock, turn scheduler and limiter that they share.
 
     Args:
-        rejected: where to count connections closed for a reason, by (side, reason). side: "client" (and strangers),
-            "peer" or "http". reason: a word of `Rejected.reason`, or "frame" (nonsense came), "timeout" (nothing came),
-            "slow" (the other side does not read), "certificate" (it does not prove a name that we accept), "full" and
-            "memory" (see `Room`).
-        descriptors: how many files this process may have open.
+        clock: The reactor's clock.
+        turn: The scheduler that flushes output at the end of each reactor turn.
+        rejection_counts: Counters keyed by (side, reason). The side is "client" (which includes unauthenticated
+            connections), "peer" or "http". The reason is a `HandshakeRejected.reason` code, "frame" (malformed input),
+            "timeout", "slow" (output is not being read), "certificate" (authentication failed), or "full" or "memory"
+            (see `ConnectionLimiter`).
+        fd_limit: The process's limit on open file descriptors.
     """
 
     def __init__(
@@ -38,16 +40,16 @@ class Connections:
         self.turn = turn
         self.rejected = rejected
         self.alive: dict[FrameConnection, None] = {}
-        """A set that keeps its order."""
+        """The open connections, as an ordered set."""
         self.room = Room(self._make_room, descriptors)
         self._waiting: list[Deferred[None]] = []
 
     def add(self, connection: "FrameConnection") -> None:
-        """A connection was made."""
+        """Register a new connection."""
         self.alive[connection] = None
 
     def remove(self, connection: "FrameConnection") -> None:
-        """A connection is lost."""
+        """Unregister a closed connection, and notify `finish_all` callers if it was the last one."""
         self.alive.pop(connection, None)
         self.room.leave(connection)
         if not self.alive:
@@ -56,9 +58,13 @@ class Connections:
                 deferred.callback(None)
 
     def finish_all(self) -> Deferred[None]:
-        """Close all connections, with what is still to be written. Fires when all are gone: after LINGER_S at most."""
+        """Flush and close all connections.
+
+        Returns:
+            A Deferred that fires when all connections are closed, after at most `LINGER_S`.
+        """
         for connection in list(self.alive):
-            self.room.leave(connection)  # nobody comes any more: all may read their last words
+            self.room.leave(connection)  # Keep closing connections from evicting each other before they flush.
             connection.finish()
         if not self.alive:
             return succeed(None)
@@ -67,7 +73,7 @@ class Connections:
         return deferred
 
     def abort_all(self) -> None:
-        """Close all connections at once."""
+        """Close all connections immediately, discarding unsent data."""
         for connection in list(self.alive):
             connection.abort()
 
@@ -76,8 +82,10 @@ class Connections:
         connection.abort()
 
     def count(self, side: str, reason: str, text: str = "") -> None:
-        """Count and log why a connection is about to be closed. (The log's observer keeps floods out.) Without a text
-        the caller has logged it."""
+        """Count a rejected connection, and log `detail` unless it is empty.
+
+        The log observer rate-limits these messages.
+        """
         key = (side, reason)
         self.rejected[key] = self.rejected.get(key, 0) + 1
         if text:

@@ -1,7 +1,7 @@
-"""The last messages, events and calls of a node, for the live page, which makes a film of those of all nodes.
+"""Ring buffers of a node's recent messages, events and client calls, for the live UI.
 
-It always runs, so that one can look at what happened a moment ago. So it notes numbers; words are made for who looks,
-and once a second for a sample.
+The recorder is always on, so that incidents can be inspected afterwards. To keep it cheap, it stores raw fields and
+builds segments only on request, and once per second for a sample.
 """
 
 import time
@@ -31,20 +31,20 @@ from paxos_twisted.server.recording_sampler import ROWS_MAX, Gap, Noted, some_ca
 from paxos_twisted.statemachine.users import OWN_MAX
 
 MESSAGES_KEPT: Final = 20_000
-"""A second or two of a node at full load, some minutes of an idle one. They take 4 MB."""
+"""Capacity of the message buffer (about 4 MB): a second or two at full load, or several minutes when idle."""
 
 CALLS_KEPT: Final = 10_000
-"""More than a second has."""
+"""Capacity of the call buffer, which covers more than one second."""
 
 CALL_NS: Final = 10_000_000
 SECOND_NS: Final = 1_000_000_000
 """While nobody looks, one call is noted for each `CALL_NS`. What is not used of that is saved up for a second."""
 
 RARE: Final = ("election", "phase 1")
-"""Families of messages around which a sample keeps all others."""
+"""Message families whose surrounding traffic is always included in a sample."""
 
 CLIENTS_SHOWN: Final = 8
-"""Of many more clients only some are shown: those with the lowest ids, so that all nodes choose the same ones."""
+"""Approximate number of clients to record. Those with the lowest IDs are chosen, so all nodes agree."""
 
 ABOUT_PEERS: Final = {
     "link_refused": ("fault", "Node {node} is dead."),
@@ -53,20 +53,22 @@ ABOUT_PEERS: Final = {
     "restored": ("return", "Node {node} is heard again."),
     "started": ("return", "Node {node} is started."),
 }
-"""What everybody should notice: its kind, and a sentence that is the same whichever node tells it. That a connection is
-lost is no news by itself; but if the page does not reach the node either, that was when it died."""
+"""UI event kind and message template by event name. The text does not depend on the reporting node.
+
+A lost connection has no text. The UI uses it as the time of the crash if it cannot reach that node either.
+"""
 
 SHOWN_ANYWAY: Final = frozenset({"link_up", "link_lost", "joined", "leader"})
-"""Events that the pictures tell, or other events."""
+"""Events that are omitted because the diagrams or other events already convey them."""
 
 Mark = tuple[int, tuple[str, int, int]]
-"""A moment, and the node's role, leader and round then."""
+"""A monotonic time in nanoseconds, and the node's (role, leader, round) at that time."""
 
 log = Logger()
 
 
 class Tape:
-    """Notes what passes through the parts of a node. [paxos_twisted.server.clients.port.Listener]"""
+    """Recorder of one node's peer messages and client calls. Implements `RequestObserver`."""
 
     def __init__(self, parts: Parts, happenings: Happenings) -> None:
         driver, links = parts.driver, parts.links
@@ -75,21 +77,21 @@ class Tape:
         self._port = parts.clients
         self._happenings = happenings
         self._engine = driver.engine
-        self._told = self._sampled = time.monotonic_ns(), self._role_now()  # where the next reel and sample begin
-        self._turns: deque[int] = deque(maxlen=ROWS_MAX)  # when rare messages came or left
+        self._told = self._sampled = time.monotonic_ns(), self._role_now()
+        self._turns: deque[int] = deque(maxlen=ROWS_MAX)
         self._messages: deque[tuple[int, NodeId | tuple[NodeId, ...], Any, int | None]]
         self._messages = deque(maxlen=MESSAGES_KEPT)
         self._calls: deque[Noted] = deque(maxlen=CALLS_KEPT)
-        self._open: dict[int, list[int]] = {}  # client -> seq of its newest calls that have no answer
-        self._due_ns = 0  # no calls are noted before
+        self._open: dict[int, list[int]] = {}  # Client ID -> sequence numbers that await a reply.
+        self._due_ns = 0
         self._links = links
         self._listen(links)
         parts.clients.listener = self
 
-    # Noting
+    # Recording
 
     def _listen(self, links: PeerLinks) -> None:
-        """Note each message. This is done some thousand times a second, so it is written for speed."""
+        """Record sent and received messages. The hooks are on the hot path, so they use only local lookups."""
         keepers = {kind: _keeper(kind, self._turns.append) for kind in links.kinds}
         note, engine, receive, now_ns = self._messages.append, self._engine, links.receive, time.monotonic_ns
 
@@ -112,17 +114,17 @@ class Tape:
         links.receive = received
 
     def on_came(self, client: ClientId) -> None:
-        """A client has connected: maybe another node did not answer it."""
+        """Record a client connection, which may indicate a failover from another node."""
         if client & OWN_MAX <= self._highest():
             self._calls.append((time.monotonic_ns(), client, -1, None))
-            self._due_ns = 0  # what it asks next ends its wait
+            self._due_ns = 0  # Always record the next call, which ends the client's outage.
 
     def _highest(self) -> int:
-        port = self._port  # who only reads has no session
+        port = self._port  # Count connections too, because read-only clients have no session.
         return OWN_MAX // max(len(port.callers) // CLIENTS_SHOWN, len(port.streams) // CLIENTS_SHOWN, 1)
 
     def on_asked(self, calls: Sequence[Any]) -> None:
-        """Clients ask for something. Of the calls that one of them makes at once, the first stands for all."""
+        """Record incoming calls. Of consecutive calls from one client, only the first is recorded."""
         now_ns = time.monotonic_ns()
         if now_ns < self._due_ns:
             return
@@ -134,7 +136,7 @@ class Tape:
             if client & OWN_MAX <= highest:
                 mine = waiting.get(client)
                 if mine is None:
-                    if len(waiting) >= CALLS_KEPT:  # many have gone without an answer
+                    if len(waiting) >= CALLS_KEPT:  # Drop the entries of clients that left without a reply.
                         waiting.clear()
                     waiting[client] = mine = []
                 elif len(mine) >= LIMITS.session_window:
@@ -145,13 +147,12 @@ class Tape:
                     self._due_ns = max(self._due_ns, now_ns - SECOND_NS) + CALL_NS
 
     def on_answered(self, calls: Sequence[Any]) -> None:
-        """These are answered, wherever they were asked. What a client has asked before, it has given up, or its answer
-        comes at the same time."""
+        """Record completed calls, treating each client's earlier calls as completed or abandoned."""
         waiting = self._open
         if not waiting:
             return
         is_ordered = self._driver.is_ordered and type(calls[0]) is not Read
-        slot = self._driver.state.applied - len(calls)  # they were applied just now
+        slot = self._driver.state.applied - len(calls)  # These are the most recently applied commands.
         now_ns = time.monotonic_ns()
         for call in calls:
             slot += 1
@@ -165,20 +166,26 @@ class Tape:
                     del waiting[call.client]
                 self._calls.append((now_ns, call.client, call.seq, slot if is_ordered else NO_SLOT))
 
-    # Telling
+    # Export
 
     def reel(self) -> Reel:
-        """What was noted since the last one. Of much, the newest messages, and as many older ones that are no
-        heartbeats."""
+        """Return everything recorded since the previous segment.
+
+        A long segment is truncated to the newest `ROWS_MAX` messages plus as many older ones, excluding heartbeats.
+        """
         start, self._told = self._told, (time.monotonic_ns(), self._role_now())
         rows = _since(start[0], self._messages)
-        if len(rows) > ROWS_MAX:  # nobody has looked for long; heartbeats would be most of it
+        if len(rows) > ROWS_MAX:  # After a long pause in polling, most older rows are heartbeats.
             others = [row for row in rows[:-ROWS_MAX] if FAMILY.get(type(row[2])) != "heartbeat"]
             rows = others[-ROWS_MAX:] + rows[-ROWS_MAX:]
         return self._reel(start, self._told, rows, _since(start[0], self._calls)[-2 * ROWS_MAX :], [])
 
     def sample(self, *, goes_on: bool = False) -> Reel:
-        """Some of what was noted since the last sample. `goes_on`: the next one will tell of this time, too."""
+        """Return a downsampled segment that covers the time since the previous sample.
+
+        Args:
+            peek: If true, the next sample covers this interval again.
+        """
         start, end = self._sampled, (time.monotonic_ns(), self._role_now())
         if not goes_on:
             self._sampled = end
@@ -222,11 +229,11 @@ class Tape:
         )
 
     def faults(self) -> list[str]:
-        """The rules for this node's messages, if somebody has ordered any."""
+        """Return the active message fault rules in text form."""
         return [] if self._links.faults is None else [format_rule(rule) for rule in self._links.faults.rules]
 
     def story(self) -> list[Event]:
-        """All events that are kept, with dates: microseconds since 1970."""
+        """Return all retained events, with timestamps in microseconds since the Unix epoch."""
         return self._events(self._happenings.since(0), -date_ns(0))
 
     def _events(self, happenings: list[Happening], zero_ns: int) -> list[Event]:
@@ -261,18 +268,21 @@ class Tape:
 
 
 def _since(start_ns: int, noted: deque[Any]) -> list[Any]:
-    """The entries after a moment."""
+    """Return the entries recorded after `start_ns`, oldest first."""
     return list(takewhile(lambda one: one[0] > start_ns, reversed(noted)))[::-1]
 
 
 def _name(client: int) -> str:
-    """As `paxosctl watch` calls it: nobody could speak for a client with so little of its id."""
+    """Abbreviate a client ID as `paxosctl watch` does. The prefix is too short to allow impersonation."""
     return f"{client:016x}"[:4]
 
 
 def _keeper(kind: type, on_turn: Callable[[int], None]) -> Callable[[Any], tuple[Any, ...]] | None:
-    """What to keep of a message: None: itself; else its type and numbers, without the commands that it carries, or its
-    words. `on_turn` is told the time of each rare one."""
+    """Return a function that reduces a message of type `kind` to a compact tuple, or None to store it as is.
+
+    The tuple has the type, followed by either the numeric fields (without command payloads) or a description.
+    `on_rare_message` is called with the time of each message in `RARE_FAMILIES`.
+    """
 
     def in_words(message: Any) -> tuple[Any, ...]:
         if FAMILY.get(kind) in RARE:
@@ -284,7 +294,7 @@ def _keeper(kind: type, on_turn: Callable[[int], None]) -> Callable[[Any], tuple
     if FAMILY.get(kind) not in NUMBERED:
         return in_words
     carries = {"values", "body"} & set(kind.__struct_fields__)  # type: ignore[attr-defined]
-    return _numbers(kind) if carries and kind is not Learn else None  # a Learn never leaves a node with its values
+    return _numbers(kind) if carries and kind is not Learn else None  # A Learn is never sent with its values.
 
 
 def _forget(_: Any) -> tuple[Any, ...]:
@@ -293,13 +303,13 @@ def _forget(_: Any) -> tuple[Any, ...]:
 
 @cache
 def _numbers(kind: type) -> Callable[[Any], tuple[Any, ...]]:
-    """Takes from a message its type and its numbers, see `Kind.numbers`."""
+    """Return a function that extracts a message's type and numeric fields."""
     fields = fields_of(kind).values()
     return attrgetter("__class__", *fields) if fields else lambda message: (kind,)
 
 
 def _words(message: Any) -> str:
-    """What it says. A mistake in a sentence must not stop a node."""
+    """Describe a message, falling back to its type name so that a formatting bug cannot stop the node."""
     try:
         return sentence(getattr(message, "message", message), "the next view")
     except Exception:

@@ -1,7 +1,7 @@
-"""A connection that carries frames: reads them for its role, and writes what a turn has collected with one call.
+"""Framed TCP connections that coalesce each reactor turn's output into one write.
 
-What the frames mean is the role's affair: first a handshake, then a peer's stream or a client's (see `Role`). The
-connection knows about bytes, back-pressure and about ending well.
+`FrameConnection` handles buffering, backpressure and graceful shutdown. A `FrameHandler` interprets the frames: first
+the handshake handler, then a peer or client stream.
 """
 
 from collections.abc import Iterator
@@ -22,60 +22,62 @@ from paxos_twisted.transport.tls import Encrypted, TlsError
 from paxos_twisted.transport.transport import unsent_bytes
 
 PUSH_BYTES: Final = 256 * 1024
-"""Handed to the transport at a time, while it takes more."""
+"""Approximate maximum size of a single write to the transport."""
 
 
 class Role(Protocol):
-    """What a connection is used for."""
+    """Receiver of a connection's frames and lifecycle events."""
 
     def on_made(self) -> None:
-        """The connection can be used."""
+        """Handle a newly established connection."""
         ...
 
     def on_frames(self, frames: Iterator[bytes]) -> None:
-        """Take the frames that one read brought, all of them unless the connection is closed or the role changes.
+        """Process the frames from one read.
+
+        The handler must exhaust the iterator unless it closes the connection or installs another handler.
 
         Raises:
-            FrameError: when the iterator does.
+            FrameError: The iterator encountered malformed input.
         """
         ...
 
     def on_bad_stream(self, text: str) -> None:
-        """What came is no sequence of frames. The connection must be closed."""
+        """Handle input that cannot be parsed as frames. The handler must close the connection."""
         ...
 
     def on_blocked(self, is_blocked: bool) -> None:
-        """The other side reads too slowly (or again fast enough)."""
+        """Handle the start or end of backpressure from the transport."""
         ...
 
     def on_lost(self) -> None:
-        """The connection is gone. Told once, last."""
+        """Clean up after the connection has closed. No other callback follows."""
         ...
 
 
 class FrameConnection(protocol.Protocol):
-    """One TCP connection of frames. Towards its transport it is a push producer."""
+    """A TCP connection that carries length-prefixed frames, and acts as a push producer for its transport."""
 
     def __init__(self, connections: Connections, role: Role, frame_bytes_max: int) -> None:
         self.role = role
         self.reader = FrameReader(frame_bytes_max)
         self.is_open = False
-        """Connected, and neither side has begun to close."""
+        """Whether the connection is established and not closing."""
         self.has_lines = False
-        """The other side gets lines of JSON instead of frames."""
+        """Whether output is sent as JSON lines instead of binary frames."""
         self.is_blocked = False
-        """The transport holds enough; what is written now stays in `_out`."""
+        """Whether the transport's buffer is full, in which case output accumulates in `_pending`."""
         self.out_bytes = 0
-        """Bytes that wait here for the end of the turn, or for a transport that takes them."""
+        """Size of the output that has not yet been passed to the transport."""
         self.bytes_in = 0
         self.bytes_out = 0
         self.address = "?"
         self.trouble = ""
-        """Why the connection could not be encrypted."""
+        """The reason TLS failed, or an empty string."""
         self.places: Places | None = None
-        """Where `Room` has put it, …"""
+        """The `ConnectionLimiter` pool that contains this connection."""
         self.user = 0
-        """… and for whom it counts there."""
+        """The user whose share of the pool this connection counts against."""
         self._out: list[bytes] = []
         self._connections = connections
         self._turn = connections.turn
@@ -84,23 +86,23 @@ class FrameConnection(protocol.Protocol):
 
     @property
     def who(self) -> Who | None:
-        """Whom the other side's certificate names; None where there is no TLS."""
+        """The principal from the remote certificate, or None for a plaintext connection."""
         return getattr(self.transport, "who", None)
 
     @property
     def held_bytes(self) -> int:
-        """What is kept for this connection: an unfinished frame, and what the other side has not read."""
+        """The memory used by incomplete input and unsent output."""
         return self.reader.held_bytes + self.out_bytes + unsent_bytes(self.transport)
 
-    # What the role calls
+    # Called by the handler
 
     def let_in(self) -> None:
-        """The other side is no stranger any more."""
+        """Lift the TLS layer's restrictions on unauthenticated connections."""
         if isinstance(self.transport, Encrypted):
             self.transport.is_let_in = True
 
     def send(self, payload: bytes) -> None:
-        """Send one frame at the end of this turn. Never raises; ignored when the connection is closing."""
+        """Queue a frame for the end of this turn. This never raises, and does nothing on a closing connection."""
         if not self.is_open:
             return
         out = self._out
@@ -117,10 +119,10 @@ class FrameConnection(protocol.Protocol):
         self._room.moved += size
 
     def finish(self, payload: bytes | None = None) -> None:
-        """Say what is still to be said, then close. What comes in from now on is ignored.
+        """Send any pending output and an optional last frame, then close gracefully.
 
-        The connection is half-closed and then read until the other side closes too (LINGER_S at most): closing a socket
-        with unread input resets it, and the reset would overtake our last words.
+        The connection is half-closed, and input is discarded until the remote side closes or `LINGER_S` expires.
+        Closing a socket with unread input would send a TCP reset, which could destroy the final frames.
         """
         if not self.is_open:
             return
@@ -139,25 +141,25 @@ class FrameConnection(protocol.Protocol):
         self._linger = self._connections.clock.callLater(LINGER_S, wire.abortConnection)
 
     def abort(self) -> None:
-        """Close at once and forget what was to be sent. Never raises; the role's `on_lost` comes in a later turn."""
+        """Close immediately and discard buffered data. The handler is notified in a later turn."""
         self.is_open = False
         self._forget_all()
         self._wire.abortConnection()
 
     def pause_reading(self) -> None:
-        """Let what the other side sends wait at the other side."""
+        """Stop reading from the socket, which applies TCP backpressure to the sender."""
         if self.is_open:
             self._wire.pauseProducing()
 
     def resume_reading(self) -> None:
-        """Read again."""
+        """Resume reading from the socket."""
         if self.is_open:
             self._wire.resumeProducing()
 
-    # What the turn calls
+    # Called by the turn scheduler
 
     def push(self) -> None:
-        """Write what has been collected, as long as the transport takes it."""
+        """Write pending output until none is left or the transport applies backpressure."""
         out = self._out
         while out and not self.is_blocked:
             if self.out_bytes <= PUSH_BYTES:
@@ -174,7 +176,7 @@ class FrameConnection(protocol.Protocol):
             self.bytes_out += len(data)
             self._wire.write(data)
 
-    # What Twisted calls
+    # Called by Twisted
 
     def connectionMade(self) -> None:
         self._wire = cast(Transport, self.transport)
@@ -208,22 +210,22 @@ class FrameConnection(protocol.Protocol):
         if reason is not None and isinstance(reason.value, TlsError):
             self.trouble = str(reason.value)
         self.role.on_lost()
-        del self.role  # it knows this connection, and garbage collection, which is rare here, would have to find both
+        del self.role  # Break the reference cycle; the cyclic GC runs rarely in this process.
 
     def pauseProducing(self) -> None:
-        """The transport holds enough. (We are a producer towards it.)"""
+        """Hold back output because the transport's buffer is full."""
         self.is_blocked = True
         self.role.on_blocked(True)
 
     def resumeProducing(self) -> None:
-        """The transport takes more."""
+        """Resume output after the transport's buffer has drained."""
         self.is_blocked = False
         if self._out:
             self._turn.push_soon(self)
         self.role.on_blocked(False)
 
     def stopProducing(self) -> None:
-        """The connection is lost; `connectionLost` follows."""
+        """Do nothing, because `connectionLost` follows and cleans up."""
 
     def __repr__(self) -> str:
         return f"<connection with {self.address}>"
@@ -238,10 +240,10 @@ class FrameConnection(protocol.Protocol):
 
 
 def notice_silence(connection: FrameConnection, seconds: int) -> None:
-    """Let the kernel end a connection whose other side's kernel has not answered for so many seconds (at least 3).
+    """Make the kernel drop the connection if the remote host is unresponsive for `seconds` (at least 3).
 
-    A machine that lost power, or a cut cable, closes nothing. Without this the stream would hang until TCP's own
-    retransmission, which backs off to two minutes, finds the machine again. Does nothing where it is not offered.
+    Power loss or a network failure does not close a connection. Without keepalives and a user timeout, recovery would
+    depend on TCP retransmission, which backs off to two minutes. Unsupported socket options are skipped.
     """
     handle = getattr(connection.transport, "getHandle", None)
     if handle is None:
@@ -250,7 +252,7 @@ def notice_silence(connection: FrameConnection, seconds: int) -> None:
 
 
 def round_trip_ms(connection: FrameConnection) -> float | None:
-    """The smoothed round trip time of a connection as the kernel measures it, or None where it does not tell."""
+    """Return the kernel's smoothed round-trip time for a connection, or None if it is unavailable."""
     handle = getattr(connection.transport, "getHandle", None)
     if handle is None or not connection.is_open:
         return None

@@ -1,4 +1,4 @@
-"""Who may connect: the first frame of a connection against what this node is. Pure; the tables are in the tests."""
+"""Decoding and validation of peer and client handshakes, without I/O."""
 
 import msgspec
 
@@ -22,29 +22,29 @@ _peer_greeting: msgspec.msgpack.Decoder[PeerGreeting] = msgspec.msgpack.Decoder(
 
 
 class GreetingError(Exception):
-    """The first frame is none that we know. The text says why."""
+    """The first frame of a connection is not a valid handshake message."""
 
 
 class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
-    """What this node says of itself, and measures others by."""
+    """The properties that this node announces in handshakes and checks incoming handshakes against."""
 
     node: NodeId
     members: tuple[NodeId, ...]
     cluster: str
     application: str
     settings: str
-    """Digest of what must be equal on all nodes."""
+    """Digest of the settings that must be identical on all nodes."""
     epoch: int = 0
-    """How often the members have changed."""
+    """The membership epoch, which each reconfiguration increments."""
     rescue: str = ""
-    """Which rescue the cluster has come from."""
+    """ID of the cluster's last forced recovery, or an empty string."""
     format: int = NEWEST
-    """See `paxos_twisted.common.format_version`."""
+    """The cluster format version (see `paxos_twisted.common.format_version`)."""
     identity: Identity | None = None
-    """With what this node proves its name to peers and clients, and looks at theirs; None: nobody proves anything."""
+    """The TLS identity for mutual authentication, or None if TLS is disabled."""
 
     def hello_to(self, peer: NodeId) -> PeerHello:
-        """The greeting for a peer."""
+        """Build the handshake message to send to `peer`."""
         return PeerHello(
             version=self.format,
             cluster=self.cluster,
@@ -56,8 +56,14 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def check_peer(self, hello: PeerHello, who: Who | None = None) -> Rejected | None:
-        """Why this peer may not connect, or None. Whether it may take part is decided when it has introduced itself.
-        `who`: whom its certificate names."""
+        """Validate a peer's handshake, and return a rejection or None.
+
+        Whether the peer may participate in consensus is decided later, by the join handshake.
+
+        Args:
+            hello: The peer's first message.
+            principal: The subject of the peer's certificate, or None without TLS.
+        """
         if self.identity is not None and (who is None or (who.kind, who.name) != (NODE, str(hello.sender))):
             return Rejected("certificate", f"{visible(str(who))} says that it is node {hello.sender}")
         if hello.cluster != self.cluster:
@@ -89,7 +95,7 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
         return None
 
     def check_client(self, hello: ClientHello) -> Rejected | None:
-        """Why this client may not connect, or None."""
+        """Validate a client's handshake, and return a rejection or None."""
         if hello.version != PROTOCOL_VERSION:
             return _version(hello.version, self.node)
         if hello.cluster != self.cluster:
@@ -101,10 +107,10 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def read_hello(payload: bytes) -> Hello:
-    """Decode the first frame of a connection that somebody opened to us.
+    """Decode the first frame of an inbound connection.
 
     Raises:
-        GreetingError: it is no ClientHello and no PeerHello.
+        HandshakeError: The frame is neither a `ClientHello` nor a `PeerHello`.
     """
     try:
         return _hello.decode(payload)
@@ -115,10 +121,10 @@ def read_hello(payload: bytes) -> Hello:
 
 
 def read_peer_greeting(payload: bytes, peer: NodeId, local: LocalNode) -> PeerWelcome | Rejected:
-    """Decode a peer's answer to our PeerHello. An answer of another node or format comes back as a Rejected.
+    """Decode the reply to a `PeerHello`, converting a node ID or format mismatch into a rejection.
 
     Raises:
-        GreetingError: it is no answer to a PeerHello.
+        HandshakeError: The frame is not a valid reply.
     """
     try:
         greeting = _peer_greeting.decode(payload)

@@ -1,4 +1,4 @@
-"""What a node notes about itself as time passes: how late its ticks are, how far its peers, how full its disk."""
+"""Periodic measurement of tick lateness, peer round-trip times and free disk space."""
 
 from typing import Final
 
@@ -11,13 +11,13 @@ from paxos_twisted.replica.driver import TICK_MS, Driver
 from paxos_twisted.server.assemble import Parts
 
 RTT_EVERY_S: Final = 1.0
-"""How often the round-trip times of the peer links, as TCP measures them, are counted."""
+"""Time between samples of the kernel's round-trip estimates for peer links."""
 
 log = Logger()
 
 
 class Vitals:
-    """Times are seconds of the monotonic clock."""
+    """Collector of a node's health metrics. All times are monotonic seconds."""
 
     def __init__(self, metrics: Metrics, now_s: float) -> None:
         self._metrics = metrics
@@ -26,14 +26,16 @@ class Vitals:
         self._driver: Driver | None = None
 
     def follow(self, driver: Driver) -> None:
-        """Let the metrics tell of this driver's peers, engine and application. Clients wait while an epoch begins, so
-        this is left to the next tick or scrape."""
+        """Point the peer, engine and application metrics at `driver`.
+
+        This runs lazily, on the next tick or scrape, to keep it off the critical path of an epoch transition.
+        """
         if driver is self._driver:
             return
         self._driver, metrics, application = driver, self._metrics, driver.state.application
         metrics.set_peers(tuple(str(peer) for peer in sorted(driver.addresses) if peer != driver.node))
         groups, before = metrics.collector.groups, metrics.collector.before
-        del groups[1:], before[1:]  # those of the epoch before
+        del groups[1:], before[1:]  # Drop the previous epoch's metric groups.
         if (own := engine_group(driver.engine, metrics.labels)) is not None:
             groups.append(own)
             before.append(own.refresh)
@@ -42,9 +44,9 @@ class Vitals:
         before.append(lambda: driver.contain("metrics", group.refresh))
 
     def on_tick(self, now_s: float, parts: Parts) -> None:
-        """Note what is due."""
+        """Record the measurements that are due, and log changes in free disk space."""
         self.follow(parts.driver)
-        # Heartbeats leave with ticks: what a tick is late, they are.
+        # Heartbeats are sent on ticks, so tick lateness is heartbeat lateness.
         self._metrics.heartbeat_lateness.observe(max(now_s - self._ticked_s - TICK_MS / 1000, 0.0))
         self._ticked_s = now_s
         if now_s >= self._rtt_due_s:

@@ -1,9 +1,10 @@
-"""A new node catches up without a vote: it fetches the state, and then follows the log as an archive does.
+"""Non-voting catch-up for a new node: download a snapshot, then poll the members for new log entries.
 
-It promises nothing. When it applies a seal that names it, it has the state with which the next epoch begins. Shortly
-before, `paxosctl members` orders a snapshot: then only a bridge is left to write while clients wait.
+A learner makes no promises. When it applies the reconfiguration that adds it, it has the initial state of the next
+epoch. Just before that, `paxosctl member` has it stage a snapshot, so that only the epoch transition record remains to
+be written while clients wait.
 
-Everything here blocks, and runs in one thread at a time.
+The code in this module blocks. It runs in the thread pool, one call at a time.
 """
 
 import time
@@ -29,13 +30,13 @@ from paxos_twisted.storage.archive import Passage, PassageError, open_passage
 from paxos_twisted.storage.backup import Backup, BackupError, Head
 
 FAILURES_MAX: Final = 3
-"""When so often in a row nobody can tell what comes next, the state is given up."""
+"""Number of consecutive failed polls after which the learner discards its state."""
 
 AGAIN_S: Final = 5.0
-"""The whole state is fetched so often at most: it costs the member that gives it."""
+"""Minimum time between snapshot downloads, which are expensive for the source node."""
 
 PIECES_AT_ONCE: Final = 16
-"""After so many pieces of its snapshot a learner looks what is new; after more, if clients write more meanwhile."""
+"""Minimum number of snapshot chunks to produce between polls. Batches grow with the write rate."""
 
 ROOM: Final = 3
 """A learner discards its snapshot once the commands after it exceed this multiple of `Limits.log_kept_bytes`."""
@@ -44,22 +45,22 @@ log = Logger()
 
 
 class Draft:
-    """A snapshot that does not count yet, and the commands behind it."""
+    """A snapshot that is written ahead of a learner's promotion, and the commands applied since."""
 
     def __init__(self, state: ReplicatedState, limits: Limits) -> None:
         self.format = state.application.format
         self.taken: SnapshotTaken | None = None
-        """Once all pieces were given out."""
+        """The record that completes the snapshot, or None until all chunks have been produced."""
         self.runs: list[DecidedRun] = []
         """Commands applied after the snapshot, for the transition record."""
         self._limits = limits
         self._picture = state.photograph()
         self._pieces = 0
         self._room_bytes = ROOM * limits.log_kept_bytes
-        self._runs_bytes = 0  # Added since the last call to `next_pieces`.
+        self._runs_bytes = 0  # Added since the last call to `next_chunks`.
 
     def add(self, run: DecidedRun) -> bool:
-        """The next commands. False: there are so many now that a new snapshot is better."""
+        """Append a run of commands, and return False if so many have accumulated that the snapshot is stale."""
         self.runs.append(run)
         self._runs_bytes += len(run.body)
         self._room_bytes -= len(run.body) + RUN_BYTES
@@ -80,18 +81,20 @@ class Draft:
 
 
 class Learned(NamedTuple):
-    """What a learner has behind the seal that names it."""
+    """A learner's state and staged snapshot after it applied the reconfiguration that adds it."""
 
     state: ReplicatedState
     draft: Draft | None
 
 
 class Learner:
-    """The state of a cluster at a node that is no member.
+    """A non-voting replica of the cluster state.
 
     Args:
-        node: this node.
-        apis_at: the pages of other nodes, by their ids; those of these seats are among them.
+        node: This node's ID.
+        shared_config: The cluster-wide settings.
+        make_admin_clients: Returns admin clients by node ID for the other nodes, including the given members.
+        limits: The size limits for snapshots and the log.
     """
 
     def __init__(
@@ -102,32 +105,32 @@ class Learner:
         limits: Limits = LIMITS,
     ) -> None:
         self.status = LearnerStatus()
-        """For other threads."""
+        """Replication progress. It is read from the reactor thread."""
         self.users = Users()
-        """As it has heard of them last; for other threads, too."""
+        """The latest known user table. It is read from the reactor thread."""
         self.is_stopped = False
-        """Set by another thread."""
+        """Flag that the reactor thread sets to interrupt replication."""
         self.wants_snapshot = False
-        """Set by another thread."""
+        """Flag that the reactor thread sets to start a staged snapshot."""
         self.draft: Draft | None = None
-        """Of this state, in this epoch."""
+        """The snapshot staged in the current epoch, if any."""
         self.rescue = ""
-        """Which rescue the cluster has come from."""
+        """ID of the cluster's last forced recovery, or an empty string."""
         self.seats: tuple[Seat, ...] = ()
-        """The members of the epoch that it follows."""
+        """The members of the epoch being replicated."""
         self._node = node
         self._shared = shared
         self._limits = limits
         self._apis_at = apis_at
         self._state: ReplicatedState | None = None
         self._place: Place = ("", NO_SLOT)
-        self._sources: list[NodeApi] = []  # the one that has answered last is the first
+        self._sources: list[NodeApi] = []  # The source that responded most recently comes first.
         self._failures = 0
         self._fetched_s = float("-inf")
 
     @property
     def has_state(self) -> bool:
-        """It can follow."""
+        """Whether a snapshot has been loaded."""
         return self._state is not None
 
     @property
@@ -136,16 +139,16 @@ class Learner:
         return self._state is not None and not self._failures
 
     def begin(self, statuses: Sequence[NodeStatus], identity: str) -> None:
-        """Fetch the state from a member that serves, if there is one. Rather not from the leader: it has most to do."""
+        """Download a snapshot from a ready member, if there is one, preferring a follower to the busier leader."""
         serving = [one for one in statuses if one.ready and one.cluster == self._shared.cluster]
         if not serving or time.monotonic() - self._fetched_s < AGAIN_S:
             return
         source = max(serving, key=lambda one: (one.epoch, one.role != "leader"))
         if identity in [seat.identity for seat in source.seats]:
-            return  # the seal has passed
+            return  # This node is already a member.
         if source.settings and source.settings != self._shared.digest_without_members():
             self.forget(f"node {source.node} has other settings: give both the same cluster file")
-            return  # the members would refuse it, and might have no majority without it
+            return  # After promotion, the members would reject this node and could lose their quorum.
         self._sources = sorted(self._apis_at(source.seats).values(), key=lambda api: api.node != source.node)
         self.rescue, self.seats, self._failures = source.rescue, source.seats, 0
         try:
@@ -168,7 +171,7 @@ class Learner:
         if (head.engine, head.application) != (shared.engine, shared.application):
             raise BackupError(f"it runs {head.engine} and {head.application}")
         state = self._empty_state(head)
-        state.is_awaited = lambda client: False  # nobody: reads are not executed
+        state.is_awaited = lambda client: False  # A learner has no clients, so reads can be skipped.
         assembly = Assembly(state, head.slot)
         for piece in backup:
             if self.is_stopped:
@@ -186,7 +189,7 @@ class Learner:
 
         Returns:
             None if no reconfiguration was applied. Otherwise the command and, if it makes the data directory
-            `identity` a member, the state, which the caller then owns.
+            `storage_id` a member, the state, which the caller then owns.
         """
         state = self._state
         assert state is not None
@@ -214,14 +217,17 @@ class Learner:
         return None
 
     def next_pieces(self) -> list[SnapshotPiece]:
-        """Some more of the snapshot that was ordered."""
+        """Return the next chunks of the staged snapshot, starting one if it was requested."""
         if self.wants_snapshot and self._state is not None:
             self.draft = Draft(self._state, self._limits)
             self.wants_snapshot = False
         return [] if self.draft is None else self.draft.next_pieces()
 
     def _next(self) -> Passage | None:
-        """Ask one member after the other. A frozen one is soon passed over; if none answers, all may just be busy."""
+        """Fetch the next log segment from the first source that responds, or return None.
+
+        The timeout starts short, to skip a stalled node, and doubles after each failed round in case all are busy.
+        """
         troubles, timeout_s = [], TIMEOUT_S * 2**self._failures
         for api in self._sources:
             try:
@@ -237,17 +243,20 @@ class Learner:
         return None
 
     def forget(self, trouble: str = "") -> None:
-        """Give the state up."""
+        """Discard the replicated state, and report `reason` in the status and the log."""
         if trouble and trouble != self.status.trouble:
             log.warn("this node cannot follow the cluster: {trouble}", trouble=trouble)
         self._state, self.draft, self.status = None, None, LearnerStatus(trouble=trouble)
 
 
 def passage_behind(api: NodeApi, place: Place, learner: NodeId = NO_NODE) -> Passage:
-    """What a node has applied behind a place, or the beginning of that. For a `learner` it keeps the rest.
+    """Fetch the next commands that a node has applied after `position`.
+
+    If `learner` is given, the node retains the remaining log for that learner.
 
     Raises:
-        NodeError, PassageError: it does not tell.
+        NodeError: The request failed.
+        PassageError: The response is corrupt.
     """
     log_name, slot = place
     with api.long_order("archive", {"log": log_name, "slot": slot, "learner": learner, "wait": False}) as answer:

@@ -1,4 +1,4 @@
-"""The port that peers and clients connect to. The first frame says who it is; until then a connection gets little."""
+"""The listener for peers and clients, which applies tight limits until the handshake identifies the caller."""
 
 import weakref
 from collections.abc import Iterator
@@ -21,7 +21,7 @@ from paxos_twisted.transport.interfaces import DelayedCall
 
 
 class Listener(Factory[Protocol]):
-    """Accepts connections and gives each to the peer links or to the client port."""
+    """Factory that routes each connection to the peer manager or the client port after its handshake."""
 
     noisy = False
 
@@ -31,27 +31,27 @@ class Listener(Factory[Protocol]):
         self.clients = clients
 
     def buildProtocol(self, addr: IAddress | None) -> FrameConnection:
-        """Accept a connection."""
+        """Create a connection that awaits a handshake."""
         return _Greeting(self).connection
 
 
 def clear_text_refusal(node: NodeId) -> bytes:
-    """What a node that takes encrypted connections only says, in clear text, to whoever begins with that."""
+    """Build the unencrypted frame with which a TLS port rejects plaintext connections."""
     text = f"node {node} takes encrypted connections only, and this one is in clear text (security: clear)"
     return frame(msgspec.msgpack.encode(Rejected("security", text)))
 
 
 class _FirstReader(FrameReader):
-    """Looks at the first byte of a connection: does it bring frames, or lines?"""
+    """Initial reader that selects binary frames or JSON lines based on the first byte."""
 
     __slots__ = ("_connection",)
 
     def __init__(self, connection: FrameConnection) -> None:
         super().__init__(HANDSHAKE_BYTES_MAX)
-        self._connection = weakref.proxy(connection)  # it knows its reader
+        self._connection = weakref.proxy(connection)  # Avoid a reference cycle.
 
     def feed(self, data: bytes) -> Iterator[bytes]:
-        """The payloads that `data` completes, by the reader that is used from now on."""
+        """Install the appropriate reader on the connection, and pass `data` to it."""
         connection = self._connection
         connection.has_lines = data.startswith(BEGIN)
         connection.reader = reader = (LineReader if connection.has_lines else FrameReader)(HANDSHAKE_BYTES_MAX)
@@ -59,7 +59,7 @@ class _FirstReader(FrameReader):
 
 
 class _Greeting:
-    """The role of a connection whose first frame has not come."""
+    """Frame handler for an inbound connection that has not completed its handshake."""
 
     def __init__(self, listener: Listener) -> None:
         self.connection = FrameConnection(listener.connections, self, HANDSHAKE_BYTES_MAX)
@@ -97,11 +97,11 @@ class _Greeting:
 
     def on_bad_stream(self, text: str) -> None:
         self._listener.connections.count("client", "frame", f"{self.connection.address}: {text}")
-        # One that has begun with TLS understands from this that there is none here.
+        # A client that attempted TLS infers from this reply that the port is plaintext.
         self.connection.finish(msgspec.msgpack.encode(Rejected("frame", text)))
 
     def on_blocked(self, is_blocked: bool) -> None:
-        """A rejection fits into any buffer."""
+        """Ignore backpressure, because this handler sends at most one small frame."""
 
     def on_lost(self) -> None:
         self._end()

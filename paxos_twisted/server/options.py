@@ -3,7 +3,7 @@
 Options and configuration are validated before the reactor runs. Both commands report errors on stderr and exit with 2.
 """
 # mypy: disallow-untyped-calls=False
-# (twisted.application and twisted.python.usage have few annotations)
+# twisted.application and twisted.python.usage are mostly unannotated.
 
 import errno
 import os
@@ -42,17 +42,17 @@ SPELLINGS = {
     "-skip_slots": Spelling("--skip-slots"),
     "-loss": Spelling("--loss"),
 }
-"""Options as the chat's and the auction's texts write them. (-c is understood anyway.)"""
+"""Single-dash option aliases used by the chat and auction course texts."""
 
 TWISTD_OPTIONS = ("-n", "--nodaemon", "--pidfile", "-l", "--logfile", "--syslog")
 """Options of twistd that are often misplaced after the plugin name."""
 
 EXIT_USAGE = 2
-"""The command line or the configuration is wrong."""
+"""Exit status for an invalid command line or configuration."""
 
 
 class Options(usage.Options):
-    """The options of one node. After parsing, `config` and `node_id` say what to run."""
+    """Command-line options of a node. Parsing sets `config`, `node_id` and `runtime_options`."""
 
     longdesc = (
         "Run one node of a cluster. Generate a configuration with `paxosctl config make --out cluster.yml`, then start "
@@ -100,13 +100,13 @@ class Options(usage.Options):
     environ: ClassVar[Mapping[str, str]] = os.environ
 
     config: Config
-    """The configuration, with what the command line says about this node."""
+    """The cluster configuration, with the command-line overrides for this node applied."""
     node_id: NodeId | None
-    """None only with --check."""
+    """The ID of the node to run. It can be None only with `--check`."""
     extras: Extras = NO_EXTRAS
 
     def getSynopsis(self) -> str:
-        """The first line of the help."""
+        """Return the usage line for the command that was invoked."""
         if isinstance(self.parent, _Foreground):
             return "Usage: paxosnode [options]"
         return str(super().getSynopsis())
@@ -116,7 +116,7 @@ class Options(usage.Options):
         print(f"paxosnode, version {paxos_twisted.__version__}")
         raise SystemExit(0)
 
-    # Twisted takes a method with a name like these for a short option.
+    # `usage.Options` derives short options from single-letter `opt_` methods.
     opt_V = opt_version
     opt_h = usage.Options.opt_help
 
@@ -141,11 +141,11 @@ class Options(usage.Options):
             _exit([f"{command}: {error}{hint}", f"Try: {command} --help"])
 
     def postOptions(self) -> None:
-        """Check everything.
+        """Validate the options and load the configuration.
 
         Raises:
-            UsageError: the command line is wrong.
-            SystemExit: after --check, or when the configuration cannot be used (its problems are on stderr).
+            UsageError: The command line is invalid.
+            SystemExit: `--check` has finished, or the configuration is invalid. Errors are printed to stderr.
         """
         if not __debug__:
             raise usage.UsageError("python -O is not supported because the node relies on assertions")
@@ -248,9 +248,11 @@ class Options(usage.Options):
             raise usage.UsageError(f"--{option}: {error}") from error
 
     def _check_first_start(self, node_id: NodeId) -> None:
-        """A node that starts with an empty disk has forgotten its promises, so that is never done by accident.
-        [rule 53]"""
-        from paxos_twisted.storage.directory import DATABASE, contents  # noqa: PLC0415 (the help works without it)
+        """Require `--init` if and only if the data directory is empty. [rule 53]
+
+        A node that restarts with an empty disk has lost its promises, so this must never happen by accident.
+        """
+        from paxos_twisted.storage.directory import DATABASE, contents  # noqa: PLC0415  # Keep --help fast.
 
         folder = self.config.node(node_id).data_dir
         found = contents(folder)
@@ -279,9 +281,8 @@ class Options(usage.Options):
             )
 
     def _check_alone(self, node_id: NodeId) -> None:
-        """The data directory's lock keeps a second process out. It is looked at before ports are, which would only say
-        that they are in use."""
-        from paxos_twisted.storage.directory import owner_of  # noqa: PLC0415 (the help works without it)
+        """Fail if another process has locked the data directory. This gives a clearer error than a port conflict."""
+        from paxos_twisted.storage.directory import owner_of  # noqa: PLC0415  # Keep --help fast.
 
         owner = owner_of(self.config.node(node_id).data_dir)
         if owner is not None:
@@ -302,7 +303,7 @@ class Options(usage.Options):
                     ) from error
 
     def _choose_log(self) -> None:
-        """Let our observer write the log, wherever twistd was told to log, unless it was given an observer."""
+        """Install the node's log observer for twistd's log destination, unless `--logger` was given."""
         twistd = self.parent
         if twistd is None:
             return
@@ -323,40 +324,41 @@ class Options(usage.Options):
 
 
 _log_choice: dict[str, Any] = {}
-"""twistd knows the observer by name and calls it without arguments; so what was chosen waits here."""
+"""Arguments for `log_observer`, which twistd looks up by name and calls without arguments."""
 
 
 def log_observer() -> ILogObserver:
-    """The observer that the options chose. Called by twistd when it begins to log."""
+    """Create the configured log observer. This is called by twistd when it starts logging."""
     lines = _log_choice["lines"]
     output = Output(_log_sink(_log_choice["syslog"], _log_choice["file"]), lines.lost)
-    return logs.observer(lines, output.write, level=_log_choice["level"])  # type: ignore[return-value]  # zope's
+    return logs.observer(lines, output.write, level=_log_choice["level"])  # type: ignore[return-value]
 
 
 def _log_sink(prefix: str | None, file: str) -> Callable[[bytes], object]:
-    """What takes the lines of the log, however long it needs."""
+    """Return a function that writes log data to syslog, a file or stdout. The function may block."""
     if prefix is not None:
         syslog.openlog(prefix)
         return lambda data: [syslog.syslog(line) for line in data.decode().splitlines()]
     if file != "-":
         return LogFile.fromFullPath(file).write  # type: ignore[no-any-return]
-    if sys.__stdout__ is None:  # closed: its number belongs to some other file by now
+    if sys.__stdout__ is None:  # Stdout is closed, and its descriptor may have been reused.
         return lambda data: None
     return FileNumber(sys.__stdout__.fileno()).write
 
 
 def makeService(options: Options) -> Service:
-    """The services of the node, for twistd.
+    """Create the node's service tree for twistd.
 
     Raises:
-        SystemExit: the data directory of a first start cannot be made; the reason is on stderr.
+        SystemExit: The TLS identity or the data directory is unusable. The error is printed to stderr.
     """
-    from paxos_twisted.server.service import make_node  # noqa: PLC0415 (the help works without it)
+    from paxos_twisted.server.service import make_node  # noqa: PLC0415  # Keep --help fast.
     from paxos_twisted.storage.errors import StoreError  # noqa: PLC0415
 
     assert options.node_id is not None
     reactor = monotonic_reactor()
-    reactor.addSystemEventTrigger("after", "shutdown", finish)  # twistd ends the process by a signal
+    # twistd exits by signal, which skips atexit hooks.
+    reactor.addSystemEventTrigger("after", "shutdown", finish)
     try:
         return make_node(
             options.config,
@@ -376,7 +378,7 @@ def _exit(problems: Sequence[str]) -> NoReturn:
 
 
 class _Foreground(ServerOptions):
-    """twistd's options with one subcommand: ours."""
+    """The twistd options, with `paxosnode` as the only subcommand."""
 
     @property
     def subCommands(self) -> Iterator[tuple[str, None, type[Options], str]]:
@@ -385,7 +387,7 @@ class _Foreground(ServerOptions):
 
 
 class _Maker:
-    """What twistd wants of a plugin."""
+    """An `IServiceMaker` for `paxosnode` that bypasses plugin discovery."""
 
     tapname = "paxosnode"
     description = DESCRIPTION
@@ -394,7 +396,7 @@ class _Maker:
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """The console script: run a node in the foreground until SIGTERM or SIGINT."""
+    """Run a node in the foreground until it receives SIGTERM or SIGINT."""
     twistd = _Foreground()
     twistd.parseOptions(["--nodaemon", "--pidfile=", "paxosnode", *(sys.argv[1:] if arguments is None else arguments)])
     runApp(twistd)

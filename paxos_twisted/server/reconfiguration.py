@@ -1,11 +1,11 @@
-"""A change of members, as one node goes through it. [docs/engines.md, "How members change"]
+"""A node's transition from one membership epoch to the next.
 
-the seal is applied here ────────────> a bridge, in one write ──────────┐
-  … without a recent snapshot ───────┐                                  ├──> another engine, with other links
-others are an epoch ahead ───────────┴> a new log, with the whole state ┘
+    reconfiguration applied locally ──> append one transition record ───┐
+      without a recent snapshot ─────┐                                  ├──> new engine and peer links
+    peers are in a newer epoch ──────┴> write a new log with a snapshot ┘
 
-Clients stay connected meanwhile. Their requests wait until the next members serve; if that takes long, they are told to
-ask again.
+Clients stay connected during the transition. Their requests are paused until the new members can serve them. If that
+takes too long, the clients are asked to retry.
 """
 # mypy: disallow-untyped-calls=False
 
@@ -55,75 +55,76 @@ if TYPE_CHECKING:
     from paxos_twisted.server.service import NodeService
 
 LOOK_S: Final = 1.0
-"""A node that may not take part looks this often whether the members have changed."""
+"""Time between checks for a membership change."""
 
 SOON_S: Final = 0.2
-"""A learner asks this often what is new. And a member that hears of a newer epoch gives the seal so long to come."""
+"""Polling interval of a learner, and the time a member waits to apply a reconfiguration that a peer reported."""
 
 PATIENCE_S: Final = 10.0
-"""For a member that gives its state: it may have much to do, and to begin again costs more."""
+"""Timeout for snapshot downloads. It is generous because the source may be busy and a restart is expensive."""
 
 log = Logger()
 
 
 class Epoch(NamedTuple):
-    """What begins."""
+    """Description of the epoch that a node is about to enter."""
 
     number: int
     seats: tuple[Seat, ...]
     rescue: str
-    """See `paxos_twisted.consensus.node_metadata.Standing`."""
+    """ID of the cluster's last forced recovery, or an empty string."""
     leader: NodeId = NO_NODE
-    """Whom the seal names, if this node has applied it."""
+    """The initial leader named by the reconfiguration, if this node applied it."""
     is_applied: bool = False
     """Whether this node applied the reconfiguration itself, rather than discovering it from a peer."""
 
 
 class Found(NamedTuple):
-    """What others know of a newer epoch."""
+    """A newer epoch discovered from other nodes, and the data needed to enter it."""
 
     epoch: Epoch
     state: FirstState | None = None
-    """Theirs, if this node is a member."""
+    """A snapshot downloaded from a peer, if this node is a member of the new epoch."""
     rest: Sequence[Passage] = ()
-    """What this node has not seen of its own epoch, for archives; empty: nobody knows it any more."""
+    """The end of the old epoch's log that this node missed, for archivers. It is empty if unavailable."""
     learned: Learned | None = None
-    """In place of `state`, if this node has applied the seal as a learner."""
+    """The learner's own state, which is used instead of `state` when a learner is promoted."""
 
 
 class Epochs(Service):
-    """Takes a node from one epoch to the next."""
+    """Service that detects membership changes and moves the node into the new epoch."""
 
     name = "epochs"
 
     def __init__(self, node: "NodeService") -> None:
         self.ended: tuple[Ended, ...] = ()
-        """What archives may still want from before the members changed."""
+        """Log tails of earlier epochs, retained for archivers."""
         self.leader = NO_NODE
         """Initial leader of the current epoch, or NO_NODE if unknown."""
         self._node = node
         self._since = Since(node.config.node(node.node).data_dir)
         self.learner = Learner(node.node, node.config.shared, self._apis_at)
-        self._is_told = False  # of a newer epoch, by a peer that may have no majority without this node
-        self._named: tuple[Seat, ...] = ()  # by the operator, for an empty node whose file may be old
-        self._is_saving = False  # pieces of the learner's snapshot are on their way to the disk
-        self._prepared_until_s = 0.0  # of this node, as a learner
-        self._next: DelayedCall | None = None  # None while it looks
+        self._is_told = False  # A peer reported a newer epoch, and may need this node for a quorum.
+        # Supplied by the operator, since an empty node's configuration may be stale.
+        self._named: tuple[Seat, ...] = ()
+        self._is_saving = False  # Chunks of the staged snapshot are being written.
+        self._prepared_until_s = 0.0  # When the learner's staged snapshot expires.
+        self._next: DelayedCall | None = None  # None while a poll is running.
 
     def startService(self) -> None:
-        """Begin to look around."""
+        """Start polling for membership changes."""
         super().startService()
         self._look_in(SOON_S)
 
     def stopService(self) -> None:
-        """End it."""
+        """Stop polling and interrupt the learner."""
         super().stopService()
         self.learner.is_stopped = True
         if self._next is not None and self._next.active():
             self._next.cancel()
 
     def learner_status(self) -> LearnerStatus | None:
-        """For /status."""
+        """Return the learner's progress, or None if the node is still starting or has joined a cluster."""
         parts = self._node.parts
         if parts is None or parts.driver.participation.standing.founders:
             return None
@@ -132,7 +133,7 @@ class Epochs(Service):
     def prepare(self, parts: Parts, seats: tuple[Seat, ...]) -> bool:
         """Request a recent snapshot ahead of a membership change, and return whether this node is ready.
 
-        A node that has no state yet uses `seats` to find members from which to fetch it.
+        A node that has no state yet fetches it from one of `members`.
         """
         driver, learner = parts.driver, self.learner
         founders = driver.participation.standing.founders
@@ -142,8 +143,9 @@ class Epochs(Service):
         if founders:
             return not driver.participation.takes_part or driver.prepare_transition()
         now_s = self._node.reactor.seconds()
-        is_wanted, draft = learner.wants_snapshot, learner.draft  # in this order: its thread may begin one just now
-        # Not beside a restored backup: the disk keeps only a newer snapshot.
+        # Read the flag first: the learner thread clears it after staging a snapshot.
+        is_wanted, draft = learner.wants_snapshot, learner.draft
+        # Do not stage on top of a restored backup, since the store keeps only the newer snapshot.
         can_write = driver.snapshots.base == NO_SLOT
         if can_write and not is_wanted and draft is None:
             is_wanted = learner.wants_snapshot = True
@@ -154,11 +156,12 @@ class Epochs(Service):
     @property
     def _has_more_pieces(self) -> bool:
         learner = self.learner
-        is_wanted, draft = learner.wants_snapshot, learner.draft  # in the same order
+        # The order of these reads matters; see `prepare`.
+        is_wanted, draft = learner.wants_snapshot, learner.draft
         return learner.has_state and (is_wanted or (draft is not None and draft.taken is None))
 
     def since_ms(self) -> dict[str, int]:
-        """Since when each member is one, by its id. For /status."""
+        """Return each member's join time in Unix milliseconds, keyed by node ID, and persist any new entries."""
         if self._node.parts is None:
             return {}
         members = self._node.parts.driver.participation.standing.founders
@@ -167,16 +170,16 @@ class Epochs(Service):
         return {str(node): self._since.dates_ms[identity] for node, identity in members}
 
     def on_sealed(self, seal: Seal) -> None:
-        """The cluster goes on with other members, from the state as it is now. Nothing may change that any more."""
+        """Freeze the replicated state after a reconfiguration is applied, and schedule the epoch transition."""
         if problem := problem_of(seal.format):
             self._node.fail(f"the next epoch {problem}", None)
             return
         assert self._node.parts is not None
         standing = self._node.parts.driver.participation.standing
         parts, epoch = self._pause(), Epoch(seal.epoch + 1, seal.members, standing.rescue, seal.leader, is_applied=True)
-        # Clients still get the answers of this turn, and peers its messages.
+        # Defer the transition so that this turn's replies and peer messages are still sent.
         self._node.reactor.callLater(0, lambda: self._run(self._pass(parts, seal, epoch)))
-        self._node.turn.soon()  # else the node would wait for the next event before it looks at its timers
+        self._node.turn.soon()  # Otherwise the poller would wait for another event before timers run.
 
     def _pause(self) -> Parts:
         parts = self._node.parts
@@ -202,9 +205,10 @@ class Epochs(Service):
             await self._start_anew(parts, standing, lambda: first_state(state))
 
     async def _enter(self, parts: Parts, standing: Standing, learned: Learned) -> None:
-        """The same for a learner."""
+        """Promote the learner, using its staged snapshot if possible and writing a new log otherwise."""
         state, draft = learned
-        has_founded = bool(parts.driver.participation.standing.founders)  # just now; the pieces may be gone then
+        # A bootstrap since the last poll may have discarded the staged chunks.
+        has_founded = bool(parts.driver.participation.standing.founders)
         if has_founded or draft is None or draft.taken is None or draft.taken.slot >= state.applied:
             await self._start_anew(parts, standing, lambda: first_state(state))
             return
@@ -213,7 +217,7 @@ class Epochs(Service):
         await self._node.go_on(cross_as_learner(parts.driver, draft.taken, draft.runs, standing, formats), state)
 
     def _leave(self, parts: Parts, epoch: Epoch) -> Standing:
-        """End what belongs to the old epoch. Returns what this node is in the new one."""
+        """Shut down the old epoch's components, and return the node's metadata for the new epoch."""
         node, participation = self._node.node, parts.driver.participation
         members = sorted(seat.node for seat in epoch.seats)
         names = ", ".join(map(str, members))
@@ -257,14 +261,14 @@ class Epochs(Service):
         await node.start_anew(standing, lambda: Deferred.fromCoroutine(replace_log()))
 
     def in_thread(self, function: Callable[[], Any]) -> "Deferred[Any]":
-        """Call what may block. Fires with its result."""
+        """Run a blocking function in the reactor's thread pool, and return a Deferred of its result."""
         reactor: Any = self._node.reactor
         return deferToThreadPool(reactor, reactor.getThreadPool(), function)
 
-    # Behind
+    # Discovery of missed reconfigurations
 
     def on_newer(self) -> None:
-        """A peer is in a newer epoch."""
+        """Poll early because a peer has reported a newer epoch."""
         self._is_told = True
         self._look_anew(SOON_S if self._node.inputs.driver.participation.takes_part else 0)
 
@@ -278,9 +282,9 @@ class Epochs(Service):
             self._next = self._node.reactor.callLater(delay_s, self._look)
 
     def _look(self) -> None:
-        """See whether the members have changed without this node."""
+        """Check whether this node has missed a membership change."""
         parts, is_told, self._is_told, self._next = self._node.parts, self._is_told, False, None
-        self.since_ms()  # notes who is new
+        self.since_ms()  # Record the join times of new members.
         if parts is None or self._node.inputs.is_stopped:
             self._look_in(SOON_S)
         elif parts.driver.participation.takes_part and not (is_told or parts.links.is_in_other_epoch):
@@ -296,8 +300,10 @@ class Epochs(Service):
             found.addCallback(self._look_again, self._node.reactor.seconds())
 
     def _write_pieces(self, _: object, parts: Parts) -> "Deferred[None] | None":
-        """The next ones of a learner's snapshot, if the disk has those before. It does not look meanwhile, so all that
-        were given out are written before a bridge."""
+        """Write the next chunks of the staged snapshot, provided that the previous batch is durable.
+
+        Polling is suspended until the chunks are queued, so they always precede the epoch transition record.
+        """
         if self._is_saving or not self._has_more_pieces:
             return None
         self._is_saving = True
@@ -327,7 +333,7 @@ class Epochs(Service):
             self._look_in(LOOK_S)
 
     def _apis_at(self, seats: Sequence[Seat]) -> dict[NodeId, NodeApi]:
-        """The pages of the other nodes: of those of the configuration, and of these."""
+        """Return admin clients for `members` and all configured nodes, excluding this node."""
         node = self._node
         apis = {
             seat.node: NodeApi(seat.node, parse_address(seat.http), PATIENCE_S, node.identity)
@@ -338,7 +344,10 @@ class Epochs(Service):
         return {other: api for other, api in apis.items() if other != node.node}
 
     def _search(self, standing: Standing, identity: str, place: Place) -> Found | None:
-        """In a thread: ask the others. A new node learns meanwhile. `place`: how far this node is in its own epoch."""
+        """Query other nodes for a newer epoch, and advance the learner if this node is new.
+
+        This blocks and must run in a thread. `position` is the end of this node's log in its current epoch.
+        """
         learner = self.learner
         if standing.founders:
             learner.forget()
@@ -363,8 +372,11 @@ class Epochs(Service):
     def _search_file(
         self, asked: dict[NodeId, NodeApi], standing: Standing, identity: str, place: Place
     ) -> Found | None:
-        """All members that this node knows may have gone while it was away. Other nodes of its file count only if they
-        have this data directory for a member: they might belong to another cluster of the same name."""
+        """Query the remaining nodes in the configuration file, in case all known members have been replaced.
+
+        Such a node is trusted only if it lists `storage_id` as a member, because it could belong to a different cluster
+        with the same name.
+        """
         node = self._node
         apis = {
             other: api
@@ -375,7 +387,7 @@ class Epochs(Service):
         return _newest(seen, apis, standing, identity, place)
 
     def _statuses(self, apis: dict[NodeId, NodeApi]) -> list[NodeStatus]:
-        """Of those nodes that answer, and belong to a cluster of this name."""
+        """Return the statuses of the reachable nodes that have this node's cluster name."""
         told = all_statuses({node: api.with_timeout(TIMEOUT_S) for node, api in apis.items()}).values()
         return [one for one in told if isinstance(one, NodeStatus) and one.cluster == self._node.config.shared.cluster]
 
@@ -397,7 +409,7 @@ class Epochs(Service):
 
 
 def hold_clients(parts: Parts, inputs: Inputs) -> None:
-    """An epoch ends: let requests wait until the next one can take them, or say who does."""
+    """Pause client requests until the next epoch can accept or redirect them."""
     old = parts.driver
 
     def is_over() -> bool:
@@ -412,8 +424,10 @@ def hold_clients(parts: Parts, inputs: Inputs) -> None:
 def _newest(
     statuses: Sequence[NodeStatus], apis: dict[NodeId, NodeApi], own: Standing, identity: str, place: Place
 ) -> Found | None:
-    """The newest epoch of which others know, if it is newer than our own. A cluster that comes from another rescue does
-    not concern us, unless we are new, or it has let us in."""
+    """Find the newest epoch after the local one, and download its snapshot if this node is a member.
+
+    Nodes with a different forced recovery ID are ignored, unless this node is new or they list it as a member.
+    """
     seen = [
         status
         for status in statuses
@@ -434,14 +448,15 @@ def _newest(
     except (NodeError, BackupError) as error:
         log.warn("node {node} cannot give its state: {error}", node=newest.node, error=error)
         return None
-    if backup.head.epoch != epoch.number or backup.head.slot == NO_SLOT:  # or it has lost its snapshot
+    # The source has changed epochs or lost its snapshot.
+    if backup.head.epoch != epoch.number or backup.head.slot == NO_SLOT:
         return None
     taken = SnapshotTaken(backup.head.slot, len(pieces), backup.digest)
     return Found(epoch, FirstState(taken, pieces, backup.head.format), _rest(api, place))
 
 
 def _rest(api: NodeApi, place: Place) -> list[Passage]:
-    """What was applied behind a place, up to the end of its epoch."""
+    """Fetch the log from `position` to the end of its epoch, or return an empty list on failure."""
     passages: list[Passage] = []
     while not (passages and passages[-1].next):
         try:
@@ -453,7 +468,7 @@ def _rest(api: NodeApi, place: Place) -> list[Passage]:
 
 
 def _completed(tail: Tail, rest: Sequence[Passage]) -> tuple[Ended, ...]:
-    """The log of an epoch whose end others have told."""
+    """Append the missed segments to the log tail, and close it."""
     now_ms, last = time.monotonic_ns() // 1_000_000, tail.last
     for passage in rest:
         for decided_ms, run in passage.runs:

@@ -1,4 +1,4 @@
-"""What is kept of a busy second: how leaders change, who waits long, and a little of the steady stream."""
+"""Downsampling of flight recorder data, which keeps leader changes, slow calls and some regular traffic."""
 
 from bisect import bisect_left
 from collections.abc import Sequence
@@ -6,29 +6,35 @@ from itertools import pairwise
 from typing import Any, Final
 
 ROWS_ALL: Final = 250
-"""So few messages are all kept: those of an idle cluster, or of one with a few calls a second."""
+"""Number of messages up to which all are kept, which covers an idle or lightly loaded cluster."""
 
 ROWS_LAST: Final = 60
-"""Of more, the last ones. All nodes end a second at the same time, so they keep the same commands."""
+"""Number of final messages to keep. All nodes sample at the same instant, so they keep the same commands."""
 
 ROWS_NEAR: Final = 120
-"""Messages before and after a turn."""
+"""Number of messages to keep on each side of a rare event."""
 
 ROWS_MAX: Final = 1_000
-"""Messages of one reel, and calls. So many take some 3 ms."""
+"""Maximum number of messages, and of calls, in a sample. Serializing this many takes about 3 ms."""
 
 SLOW_NS: Final = 50_000_000
-"""A call that was noted, and takes so long, is always kept."""
+"""Latency at which a recorded call is always kept."""
 
 Gap = tuple[int, int]
-"""From when to when messages are left out."""
+"""The (start, end) times of an interval whose messages were omitted."""
 
 Noted = tuple[int, int, int, int | None]
-"""(time, client, seq, slot), see `Reel.calls`."""
+"""A (time_ns, client, seq, slot) tuple. The slot is None for a request and set for a reply."""
 
 
 def some_messages(rows: Sequence[Any], start_ns: int, turns: Sequence[int]) -> tuple[list[Any], list[Gap]]:
-    """The rows to keep, and the gaps between them. Rows begin with their time. `turns`: times of rare events."""
+    """Select the messages to keep, and return them with the gaps between them.
+
+    Args:
+        rows: Tuples in chronological order, each starting with its time in nanoseconds.
+        start_ns: The start of the sampled interval.
+        rare_event_times: The times around which to keep `CONTEXT_ROWS` messages.
+    """
     if len(rows) <= ROWS_ALL:
         return list(rows), []
     ranges = [(len(rows) - ROWS_LAST, len(rows))]
@@ -46,7 +52,10 @@ def some_messages(rows: Sequence[Any], start_ns: int, turns: Sequence[int]) -> t
 
 
 def some_calls(rows: Sequence[Noted], gaps: Sequence[Gap]) -> list[Noted]:
-    """Without the quick calls that begin in a gap. A call goes or stays with its answer: else it would seem to wait."""
+    """Drop the fast calls that start in a gap.
+
+    A request and its reply are kept or dropped together. Otherwise the request would appear to be pending.
+    """
     if not gaps:
         return list(rows[-ROWS_MAX:])
     kept: list[Noted] = []
@@ -59,7 +68,7 @@ def some_calls(rows: Sequence[Noted], gaps: Sequence[Gap]) -> list[Noted]:
         waiting = unanswered.get(client, ())
         asked = [one for one in waiting if one[2] <= seq]
         unanswered[client] = [one for one in waiting if one[2] > seq]
-        is_here = asked and asked[-1][2] == seq  # else it was asked in the second before
+        is_here = asked and asked[-1][2] == seq  # Otherwise the request is in the previous sample.
         if not is_here or time_ns - asked[0][0] >= SLOW_NS or not any(a < asked[0][0] < b for a, b in gaps):
             kept += (*asked, row)
     kept += (row for waiting in unanswered.values() for row in waiting)

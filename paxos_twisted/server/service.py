@@ -1,14 +1,14 @@
-"""One node as a Twisted service: the shell around the driver.
+"""The Twisted service that runs a node and connects its driver to the disk, the network and the clock.
 
     store ──> recovered ──> engine ──> driver <── peer links, client port, tick every 20 ms
                                           └─────> one flush per reactor turn
 
-It starts in three steps, none of which blocks: HTTP answers at once ("the node reads its log"); the store recovers in
-its own thread; then engine and driver are made and the node listens and dials. So a peer's connection is refused for as
-long as there is nothing to talk to. When the members change, engine, driver and links are made anew; all else stays.
+Startup has three non-blocking steps. HTTP starts immediately and reports that the node is not ready. The store recovers
+in its own thread. Then the engine and the driver are built, and the node listens and dials, so peer connections are
+refused until they can be served. A membership change rebuilds the engine, the driver and the peer links.
 """
 # mypy: disallow-untyped-calls=False
-# (twisted.application and Failure have no annotations)
+# twisted.application and Failure are unannotated.
 
 import gc
 import os
@@ -71,16 +71,16 @@ from paxos_twisted.transport.tls import EncryptedPort, Handshakes, OpenPort
 from paxos_twisted.transport.transport import Sockets
 
 DRAIN_S: Final = 2.0
-"""A stopping node waits at most this long for its last writes."""
+"""Maximum time to wait at shutdown for pending writes to become durable."""
 
 CLOSE_S: Final = 5.0
-"""… and for its store to be closed: a dead disk must not keep the process alive."""
+"""Maximum time to wait for the store to close, so that a hung disk cannot keep the process alive."""
 
 COLLECT_S: Final = 2.0
-"""So long after a change of members the log of the epoch before is freed: clients are served again by then."""
+"""Delay before the previous epoch's log is garbage-collected, so that the pause does not prolong the transition."""
 
 OWN_NAME_S: Final = 15.0
-"""A node that starts waits at most this long to hear what its own name means; a name server may start later."""
+"""Maximum time to resolve a listen host name at startup, when DNS may not be available yet."""
 
 log = Logger()
 
@@ -96,21 +96,24 @@ def make_node(
     on_failure: Callable[[str], object] | None = None,
     extras: Extras = NO_EXTRAS,
 ) -> "NodeService":
-    """Return the services of one node, not started.
+    """Create a node's service tree without starting it.
 
     Args:
-        reactor: the reactor, not yet running. Its timers follow a monotonic clock (`monotonic_reactor`).
-        first_start: make the data directory of a node that has never run.
-        tune: prepare the process for a node, see `paxos_twisted.common.process`. Not in tests.
-        environ: where the service manager says how to be told (NOTIFY_SOCKET).
-        on_failure: called with the reason once the node had to stop by itself. By default the process ends.
-        extras: what the command line asks for beside the configuration.
+        config: The cluster configuration.
+        node_id: The ID of the node to run.
+        reactor: A reactor whose timers use a monotonic clock.
+        init: Whether to initialize the data directory of a new node.
+        tune_gc: Whether to tune the process-wide garbage collector. In-process tests disable this.
+        environ: The environment that provides `NOTIFY_SOCKET`. The default is `os.environ`.
+        on_failure: Called with the reason after a fatal error. The default terminates the process.
+        runtime_options: Command-line settings that are not part of the configuration.
 
     Raises:
-        IdentityError: the node's certificate or key cannot be used.
-        StoreNotEmpty: a first start, but there is data already.
-        OSError, sqlite3.Error: a first start, and the disk failed.
-        ConfigError: there is no such node.
+        IdentityError: The node's certificate or key is unusable.
+        StoreNotEmptyError: `init` is set, but the data directory is not empty.
+        OSError: The data directory cannot be created.
+        sqlite3.Error: The database cannot be created.
+        ConfigError: The configuration has no such node.
     """
     node = config.node(node_id)
     identity = Identity(node_file(config.certs, node.id), _warn) if config.is_encrypted else None
@@ -132,7 +135,7 @@ def make_node(
 
 
 class NodeService(MultiService):
-    """One node. `startService` returns at once; `stopService` returns a Deferred that means stopped."""
+    """The root service of a node. Startup continues in the background after `startService` returns."""
 
     def __init__(
         self,
@@ -152,7 +155,7 @@ class NodeService(MultiService):
         folder = config.node(node).data_dir
         format_no, standing = told_by(folder)
         self.file = config
-        """The configuration as it is written; `config` has the members in it."""
+        """The configuration as loaded from the file. `config` has the current membership applied."""
         self._seats = config.seats_of(node, standing, noted_founders(folder))
         self.config = config = config.with_seats(node, self._seats)
         self.later = Later(folder)
@@ -160,14 +163,14 @@ class NodeService(MultiService):
         self.reactor = reactor
         self.audit = audit
         self.parts: Parts | None = None
-        """Engine, driver, links …, once the log has been read."""
+        """The components of the current epoch, or None until the log has been recovered."""
         self.port: ListeningPort | None = None
-        """Where peers and clients connect to, from then on."""
+        """The listening port for peers and clients, while it is open."""
         self.http: HttpService | None = None
         self.failure = ""
-        """Why the node had to stop by itself; empty when it had not."""
+        """The fatal error that stopped the node, or an empty string."""
         self.findings: list[str] = []
-        """What the store said on opening."""
+        """Problems that the store reported during recovery."""
         self.epochs = Epochs(self)
         self.epochs.setServiceParent(self)
         self._tune = tune
@@ -177,12 +180,12 @@ class NodeService(MultiService):
         self._is_opening = False
         self._is_open = False
         self.started_s = reactor.seconds()
-        self._recovered: Deferred[None] = Deferred()  # fires when the store has recovered, or cannot
-        self._closed: Deferred[None]  # fires when the store is closed
+        self._recovered: Deferred[None] = Deferred()  # Fires when recovery succeeds or fails.
+        self._closed: Deferred[None]  # Fires when the store has closed.
         self.application = APPLICATIONS[config.shared.application].state_machine()
         self.application.format = format_no
         self.identity = identity
-        """None: connections are not encrypted."""
+        """The TLS identity, or None if TLS is disabled."""
         self.registry = new_registry()
         self.metrics = _metrics(config, node, self.registry, operations_of(self.application))
         self.metrics.collector.before.append(self._before_scrape)
@@ -194,14 +197,15 @@ class NodeService(MultiService):
             reactor, self.turn, self.metrics.connections_rejected, allow_files(DESCRIPTORS_WANTED)
         )
         self.store = self._new_store()
-        # These guard themselves, or must not be held back when the inputs are stopped.
+        # These callbacks handle their own errors, or must run even while inputs are stopped.
         self._unguarded = (self._on_durable, self._on_failed, self._on_closed)
-        self._last_write: tuple[int, Deferred[None]] | None = None  # of a log that ends
+        # The last write of an ending epoch, and its waiter.
+        self._last_write: tuple[int, Deferred[None]] | None = None
         self._listener: Listener
         self._gathered = gathered(reactor, self.turn)
         self._sockets = Sockets(reactor, own, self._gathered)
         self._handshakes = Handshakes(reactor)
-        self._calls: Calls  # of the store's thread
+        self._calls: Calls
         self._vitals = Vitals(self.metrics, time.monotonic())
         self._tick = LoopingCall(self.turn.take, self._on_tick)
         self._tick.clock = cast(IReactorTime, reactor)
@@ -232,12 +236,12 @@ class NodeService(MultiService):
                 on_follow=extras.on_follow,
             ).setServiceParent(self)
 
-    # Starting
+    # Startup
 
     def startService(self) -> None:
-        """Start HTTP and the probes, and let the store recover. What follows, `_on_recovered` does."""
+        """Start the child services and log recovery. Startup continues in `_on_recovered`."""
         super().startService()
-        if self.failure:  # HTTP cannot be answered
+        if self.failure:  # The HTTP port could not be opened.
             return
         shared = self.config.shared
         log.info(
@@ -282,7 +286,7 @@ class NodeService(MultiService):
         self._recovered.callback(None)
 
     def _join(self, recovered: Recovered, learned: ReplicatedState | None = None) -> None:
-        """The log has been read: make the node and let it take part. `learned`: see `assemble`."""
+        """Build and activate the components for an epoch, at startup or after a transition."""
         for finding in recovered.findings:
             log.warn("found in the log: {finding}", finding=finding)
         self.findings = list(recovered.findings)
@@ -321,7 +325,7 @@ class NodeService(MultiService):
         parts.driver.tail.ended = self.epochs.ended
         self._listener.peers = parts.links
         if parts.clients is not before.clients:
-            for stream in list(before.clients.streams):  # a learner has served none of them
+            for stream in list(before.clients.streams):  # A learner serves no requests, so none are lost.
                 stream.connection.finish()
             self._listener.clients = parts.clients
             self._attend(parts)
@@ -339,19 +343,19 @@ class NodeService(MultiService):
             self.reactor.callLater(COLLECT_S, gc.collect)
 
     def _attend(self, parts: Parts) -> None:
-        """Clients come to the port of these parts."""
+        """Connect the client port to the turn scheduler and the handshake rate limiter."""
         self.turn.before = parts.clients.take_in
         self._handshakes.limiter.is_exempt = parts.clients.log_in.is_operator
 
     def _begin(self, parts: Parts, recovered: Recovered) -> None:
-        """The first parts of this process are there: listen, dial, and let time pass."""
+        """Replay the log, then start listening, dialing and ticking. This runs once per process."""
         if not recovered.standing.seats:
             self.epochs.in_thread(partial(note_founders, self.store.path, self._seats))
         if later := self.later.seats(recovered.standing):
             parts.clients.tell_members(later)
         self._attend(parts)
         self.turn.after = self._after_turn
-        self.inputs.flush()  # applies what the log holds behind the snapshot
+        self.inputs.flush()  # Apply the log entries after the snapshot.
         if self.failure:
             return
         if self._tune:
@@ -368,10 +372,10 @@ class NodeService(MultiService):
             node=self.node, listen=str(listen), seq=recovered.last_seq, slot=recovered.last.snapshot,
         )  # fmt: skip
 
-    # From one epoch to the next: the inputs are stopped, see `paxos_twisted.server.reconfiguration`
+    # Epoch transitions. `ReconfigurationService` stops the inputs before it calls these methods.
 
     async def go_on(self, standing: Standing, learned: ReplicatedState | None = None) -> None:
-        """Go on in the next epoch, once the bridge to it is durable. A learner brings the state."""
+        """Enter the next epoch once its transition record is durable. A promoted learner supplies its state."""
         assert self.parts is not None
         driver = self.parts.driver
         self._last_write = driver.writes.last_no, Deferred()
@@ -382,7 +386,7 @@ class NodeService(MultiService):
             self._join(bridged(driver.participation.identity, self.store.durable_seq, standing), learned)
 
     async def start_anew(self, standing: Standing, replace_log: "Callable[[], Deferred[None]]") -> None:
-        """Close the log, have it replaced by one that says `standing`, and go on with that."""
+        """Close the store, call `replace_log` to write the new epoch's log, and recover from that log."""
         if self.is_stopping:
             return
         self._recovered = Deferred()
@@ -396,14 +400,14 @@ class NodeService(MultiService):
         self.store = self._new_store()
         self._open_store()
 
-    # Running
+    # Normal operation
 
     def ready(self) -> str | None:
-        """Why the node does not serve, or None."""
+        """Return the reason the node cannot serve requests, or None if it is ready."""
         return self.failure or ("the node stops" if self.is_stopping else not_ready(self.parts))
 
     def _after_turn(self) -> None:
-        """Everything is sent: now write, and read clients that had to wait."""
+        """Submit pending disk writes and admit queued requests after the turn's output has been sent."""
         assert self.parts is not None
         self.store.hand_over()
         self.parts.clients.take_in()
@@ -411,7 +415,7 @@ class NodeService(MultiService):
     def _on_tick(self) -> None:
         now = time.monotonic()
         self.inputs.on_tick(int(now * 1000))
-        self.turn.soon()  # also between two epochs: requests are held for a moment only
+        self.turn.soon()  # Keep turns running between epochs, so that the request pause can time out.
         if self.parts is not None:
             self._look_for_rival(self.parts)
             self.parts.clients.reassure()
@@ -425,7 +429,7 @@ class NodeService(MultiService):
         refresh(self)
 
     def _look_for_rival(self, parts: Parts) -> None:
-        """Clients that know the addresses of two clusters of one name must all get to the same one."""
+        """Stop serving if another cluster with the same name takes precedence, to prevent split brain."""
         own, clients = parts.driver.participation, parts.clients
         rival = parts.links.rival(began_empty=not backup_of(own.identity)) if own.takes_part else ""
         if rival and rival != clients.rival:
@@ -453,14 +457,14 @@ class NodeService(MultiService):
         self.inputs.on_link(node, state)
 
     def _call_from_thread(self, function: Callable[..., object], *arguments: Any) -> None:
-        """Called in the store's thread. What it wants called may feed the driver (e.g. a piece that was read)."""
+        """Forward a store callback to the reactor thread, under the fail-stop guard if it may reach the driver."""
         if function in self._unguarded:
             self._calls.soon(function, *arguments)
         else:
             self._calls.soon(self.inputs.call, function, *arguments)
 
     def fail(self, reason: str, failure: Failure | None) -> None:
-        """The node must not go on: tell nobody anything more, say why, and stop."""
+        """Stop the node after a fatal error, without sending any further output."""
         if self.failure:
             return
         self.failure = reason
@@ -474,10 +478,14 @@ class NodeService(MultiService):
             log.failure("node {node} stops: {reason}", failure, LogLevel.critical, node=self.node, reason=reason)
         self._on_failure(reason)
 
-    # Stopping
+    # Shutdown
 
     def stopService(self) -> "Deferred[None]":
-        """Stop taking requests, hand leadership over, write what is on its way, close. Fires when all is done."""
+        """Stop accepting requests, transfer leadership, flush pending writes and close the store.
+
+        Returns:
+            A Deferred that fires when shutdown is complete.
+        """
         self.is_stopping = True
         return Deferred.fromCoroutine(self._stop())
 
@@ -506,11 +514,11 @@ class NodeService(MultiService):
         self._stop_listening()
         self.inputs.call(driver.stop)
         deadline = self.reactor.seconds() + DRAIN_S
-        await self._wait(0.0)  # the flush that hands leadership over
+        await self._wait(0.0)  # Let the next flush transfer leadership.
         last = driver.writes.last_no
         while driver.writes.durable_no < last and self.reactor.seconds() < deadline and not self.failure:
             await self._wait(0.005)
-        await self._wait(0.0)  # what waited for the disk goes out
+        await self._wait(0.0)  # Send the output that was waiting for durability.
 
     async def _close_store(self) -> None:
         if not self._is_open or self.store.is_failed:
@@ -544,7 +552,7 @@ class NodeService(MultiService):
         return is_serving and self.parts is not None and self.parts.driver.leader == self.node
 
     def _listen(self, where: Address) -> ListeningPort:
-        """Let peers and clients in there."""
+        """Listen for peers and clients on `address`, with TLS if it is enabled."""
         listener: Factory[Protocol] = self._listener
         if self.identity is not None:
             listener = EncryptedPort(listener, self.identity, self._handshakes, clear_text_refusal(self.node))
@@ -555,7 +563,7 @@ class NodeService(MultiService):
 
 
 class _Shell:
-    """The driver's shell."""
+    """Adapter that implements the driver's `Shell` interface on a `NodeService`."""
 
     def __init__(self, node: NodeService) -> None:
         self.flush_soon: Callable[[], None] = node.turn.soon
@@ -564,26 +572,26 @@ class _Shell:
         self._node = node
 
     def hurry(self, *, is_write_awaited: bool) -> None:
-        """Others first. A write that only this node waits for begins when the turn ends."""
+        """Send buffered output now. Also submit disk writes if a peer is waiting for them."""
         self._push()
         if is_write_awaited:
             self._hand_over()
 
     def stop(self, reason: str) -> None:
-        """The node is wrong."""
         self._node.fail(reason, None)
 
     def on_event(self, event: Event) -> None:
-        """A past fact."""
         self._node.events.on_event(event)
 
     def on_sealed(self, seal: Seal) -> None:
-        """The members have changed."""
         self._node.epochs.on_sealed(seal)
 
 
 def _has_its_id(driver: Driver) -> bool:
-    """Not if another data directory has it now. Then this node must not dial: peers keep one stream for each id."""
+    """Return False if this node's ID has been reassigned to another data directory.
+
+    Such a node must not dial, because peers keep one stream per ID and would drop its replacement.
+    """
     participation = driver.participation
     return dict(participation.standing.founders).get(driver.node) in (None, participation.identity)
 
@@ -593,14 +601,14 @@ def _warn(text: str) -> None:
 
 
 def _look_up_own(addresses: Sequence[Address | None]) -> dict[str, Found]:
-    """What this node's own names mean. It may wait for that: nothing runs yet."""
+    """Resolve the host names of the listen addresses. Blocking is safe because the reactor has not started."""
     found: dict[str, Found] = {}
     for address in addresses:
         if address is not None and not address.is_numeric and address.host not in found:
             try:
                 found[address.host] = resolve(address.host, OWN_NAME_S)
             except Unresolved as error:
-                found[address.host] = error  # told when the node would listen there
+                found[address.host] = error  # Reported when the node tries to listen.
     return found
 
 

@@ -1,15 +1,14 @@
-"""A front door: one address at which clients find the service, whoever leads.
+"""A stable client address that moves with the leader.
 
-Who leads is decided by consensus and by nothing else; the door follows. So a door that opens late, or twice, costs a
-client a redirection and never a wrong answer.
+Consensus alone decides leadership. If the address moves late, or two nodes hold it, a client may be redirected but
+never gets a wrong result. There are two mechanisms:
 
-- *Port takeover*, on one host: all nodes name the same service address, and whoever leads listens there. If it is still
-  taken, the node tries again and again: taking a port is a lock, but not one that safety rests on.
-- *Floating address*, on several: a command of the operator's is run when the node begins to lead (it adds the address
-  to an interface and announces it), and another one when it leads no more. It stands on every node; the port is
-  the node's own, so nodes listen on all addresses. A node that is killed cannot take its address away, so it does that
-  when it starts again.
-- The third door needs nothing of the nodes: clients that know the addresses of all of them.
+- Port takeover, on one host. All nodes have the same service address, and the leader binds it, retrying while it is in
+  use. Safety does not depend on the port acting as a lock.
+- A virtual IP, across hosts. Operator-supplied hooks add the address on promotion and remove it on demotion. Nodes must
+  listen on all interfaces. A crashed node cannot remove the address, so the demotion hook also runs at startup.
+
+Clients that know the addresses of all nodes need neither.
 """
 
 import os
@@ -31,26 +30,31 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.transport.interfaces import ListeningPort
 
 LOOK_S: Final = 0.02
-"""Time between two looks at who leads: a tick of the engine."""
+"""Time between leadership checks, equal to one engine tick."""
 
 COMMANDS_END_S: Final = 5.0
-"""A node that stops waits so long for the operator's commands. `arping` takes a second."""
+"""Maximum time to wait for hooks at shutdown. A hook that runs `arping` takes about a second."""
 
 SAID_BYTES: Final = 2000
-"""So much of what a command has said last is logged."""
+"""Maximum number of trailing bytes of hook output to log."""
 
 log = Logger()
 
 
 class FrontDoor(Service):
-    """Opens the door while this node leads.
+    """Service that binds the service address and runs hooks as leadership changes.
+
+    Hooks receive `PAXOS_NODE_ID` and `PAXOS_LEADS` (1 or 0) in their environment.
 
     Args:
-        leads: whether the node leads now.
-        service: where to listen; None: nowhere.
-        listen: starts listening for clients there.
-        on_lead, on_follow: shell commands; empty: none. They get PAXOS_NODE_ID and PAXOS_LEADS (1 or 0).
-        run: starts a shell command with an environment and returns a Deferred of (last words, exit code).
+        clock: The reactor.
+        node: This node's ID.
+        is_leader: Returns whether this node is currently the leader.
+        address: The address to bind while leading, or None to run only the hooks.
+        listen: Starts accepting clients on an address.
+        on_promote: Shell command to run on becoming the leader, or an empty string.
+        on_demote: Shell command to run at startup and on losing leadership, or an empty string.
+        run_command: Runs a command with an environment, and returns a Deferred of (output, exit code).
     """
 
     name = "front door"
@@ -68,9 +72,9 @@ class FrontDoor(Service):
         run: Callable[[str, dict[str, str]], Any] | None = None,
     ) -> None:
         self.port: ListeningPort | None = None
-        """The open door."""
+        """The listening port, while this node holds the service address."""
         self.refused = 0
-        """How often the address was taken when we wanted it."""
+        """Number of failed attempts to bind the service address."""
         self._node = node
         self._leads = leads
         self._service = service
@@ -79,21 +83,21 @@ class FrontDoor(Service):
         self._on_follow = on_follow
         self._run = run or (lambda command, environment: ShellCommand(clock, command, environment).ended)
         self._is_leading = False
-        self._hook: Any = None  # the command that is running
+        self._hook: Any = None
         self._hooks_due: list[str] = []
-        self._hooks_ended: Deferred[None] | None = None  # the node stops, and waits for them
+        self._hooks_ended: Deferred[None] | None = None  # Set while shutdown waits for hooks.
         self._look = LoopingCall(self._follow_leader)
         self._look.clock = clock
 
     def startService(self) -> None:
-        """Take away what a killed run has left behind, and begin to look who leads."""
+        """Run the demotion hook to clean up after a possible crash, and start polling leadership."""
         super().startService()  # type: ignore[no-untyped-call]
         self._change(False)
         looking = self._look.start(LOOK_S, now=False)
         looking.addErrback(lambda failure: log.failure("the front door is stuck", failure))
 
     def stopService(self) -> Any:
-        """Close the door, and let the address go. Fires when that is done."""
+        """Release the service address, and return a Deferred that fires when the hooks have finished."""
         super().stopService()  # type: ignore[no-untyped-call]
         if self._look.running:
             self._look.stop()
@@ -129,7 +133,7 @@ class FrontDoor(Service):
         log.info("node {node} has left the service address", node=self._node)
         return port.stopListening()
 
-    # The operator's commands: one at a time, in order; of several that wait only the last one matters.
+    # Hooks run one at a time. A newer role change replaces a hook that has not started.
 
     def _change(self, leads: bool) -> None:
         self._is_leading = leads
@@ -157,7 +161,7 @@ class FrontDoor(Service):
             ended.callback(None)
 
     def _last_hook(self) -> "Deferred[None]":
-        """Fires when no command runs or waits any more, or after COMMANDS_END_S."""
+        """Return a Deferred that fires when all hooks have finished, or after `HOOK_SHUTDOWN_TIMEOUT_S`."""
         ended: Deferred[None] = Deferred()
         if self._hook is None:
             ended.callback(None)
@@ -168,21 +172,21 @@ class FrontDoor(Service):
 
 
 class ShellCommand(ProcessProtocol):
-    """One of them. It has ended when its shell has, whatever it has left running that still holds its output."""
+    """A hook process. It is finished when the shell exits, even if a background child keeps its pipes open."""
 
     def __init__(self, reactor: Any, command: str, environment: dict[str, str]) -> None:
         self.ended: Deferred[tuple[bytes, int]] = Deferred()
-        """Its last words, and its exit code; -N after signal N."""
+        """Deferred of (trailing output, exit code). The code is -N if signal N killed the shell."""
         self._reactor = reactor
         self._said = b""
         reactor.spawnProcess(self, "/bin/sh", ["/bin/sh", "-c", command], environment)
 
     def childDataReceived(self, childFD: int, data: bytes) -> None:
-        """Whatever it writes, and however much."""
+        """Keep the tail of the combined stdout and stderr."""
         self._said = (self._said + data)[-SAID_BYTES:]
 
     def processExited(self, reason: Failure) -> None:
-        """What it has written may still be on its way."""
+        """Report the result after a short delay, since output may still be in the pipes."""
         error: Any = reason.value
         code = -error.signal if error.exitCode is None else error.exitCode
         self._reactor.callLater(LOOK_S, lambda: self.ended.callback((self._said, code)))

@@ -1,4 +1,4 @@
-"""The digest of the replicated state, for comparing replicas: taken a little at a time, so that nobody waits for it."""
+"""Incremental, rate-limited hashing of the replicated state, for comparing replicas."""
 
 from collections.abc import Callable
 from typing import NamedTuple
@@ -10,45 +10,54 @@ from paxos_twisted.statemachine.replicated_state import Picture, ReplicatedState
 from paxos_twisted.transport.interfaces import Clock
 
 WAIT_S = 0.5
-"""Whoever asks waits for a new digest so long at most. Then the one before must do."""
+"""Maximum time that callers wait for a new digest before they receive the previous one."""
 
 REST = 9
-"""After t seconds of work it rests for t * REST seconds: whoever asks all the time costs a tenth of a core at most.
-While commands are applied it rests after each piece, else after the whole digest."""
+"""Ratio of idle time to hashing time, which limits hashing to a tenth of a CPU core.
+
+The hasher pauses after each chunk while commands are being applied, and otherwise after the whole digest.
+"""
 
 PIECE_S = 0.02
-"""A piece counts for so long at most. If it took longer, the process was held up."""
+"""Maximum time charged for one chunk. Anything longer means that the process was stalled."""
 
 
 class StateHash(NamedTuple):
-    """The state after `slot`. Replicas with equal slots have equal digests."""
+    """The digest of the state after `slot`. Replicas with the same slot and coverage must agree."""
 
     slot: Slot
     digest: str
     coverage: str = ""
-    """Names the set of applied commands, where the slot alone does not say which. Other sets, other digests."""
+    """Identifier of the set of applied commands, for engines in which the slot does not determine it."""
 
 
 class StateHasher:
-    """Computes digests when asked. One at a time; whoever asks meanwhile gets the same."""
+    """On-demand calculator of state digests. Concurrent callers share one computation.
+
+    Args:
+        clock: The clock on which hashing steps are scheduled.
+        state: The state to hash.
+        coverage: Returns the current value for `StateHash.coverage`.
+    """
 
     def __init__(self, clock: Clock, state: ReplicatedState, coverage: Callable[[], str] = str) -> None:
-        """`coverage` names the set of commands that was applied, where the slot alone does not say which."""
         self._clock = clock
         self._state = state
         self._coverage = coverage
-        self._covered = ""  # by the picture that is being taken
+        self._covered = ""
         self._newest = StateHash(NO_SLOT, "")
         self._rest_until = float("-inf")
         self._started = 0.0
-        self._worked_s = 0.0  # since then
+        self._worked_s = 0.0  # Time spent hashing since `_started_at`.
         self._picture: Picture | None = None
         self._waiting: list[Deferred[StateHash]] = []
         self._is_stopped = False
 
     def get(self, *, may_begin: bool = True) -> Deferred[StateHash]:
-        """The digest of the state as it is now; or as it was a little before, if that was very recently, or if a new
-        one takes long, or if none `may_begin` because clients wait for the node."""
+        """Return a Deferred of the current state hash.
+
+        The previous hash is used during the cooldown, after `WAIT_TIMEOUT_S`, or if `may_compute` is false.
+        """
         newest = self._newest
         is_fresh = newest.digest and newest.slot == self._state.applied
         rests = newest.digest and self._clock.seconds() < self._rest_until
@@ -64,18 +73,18 @@ class StateHasher:
         return deferred
 
     def stop(self) -> None:
-        """Give up what is under way; whoever waits gets the digest before."""
+        """Cancel the computation, and give waiting callers the previous hash."""
         self._is_stopped = True
         self._picture = None
         self._answer()
 
     def _step(self, applied: Slot) -> None:
-        """`applied`: how far the state was at the step before."""
+        """Hash one chunk. `previous_applied` is the applied slot when this step was scheduled."""
         picture = self._picture
         if picture is None:
             return
         begun = self._clock.seconds()
-        piece = picture.next_piece()  # a few milliseconds at most
+        piece = picture.next_piece()  # Takes at most a few milliseconds.
         now = self._clock.seconds()
         worked_s = min(now - begun, PIECE_S)
         self._worked_s += worked_s

@@ -1,4 +1,4 @@
-"""What a user is told: only what he may see of a result, and which rights he lacks if he is refused."""
+"""Redaction of results, and rejections that name the required permissions."""
 
 from collections.abc import Iterable, Sequence
 from typing import Any
@@ -10,31 +10,33 @@ from paxos_twisted.statemachine.users import Users
 
 
 class Rights:
-    """Those that users have, beside those that the operations of an application need."""
+    """Filter that tailors results to the permissions of the requesting user."""
 
     def __init__(self, application: Application, users: Users) -> None:
         self._application = application
         self._users = users
 
     def shown(self, user: int, op: Any, result: Any) -> Any:
-        """What this user may see of a result."""
+        """Return the result, redacted unless the user has the operation's `result_permissions`."""
         application = self._application
         return result if self._users.may(user, application.needs_to_see(op)) else application.censored(op, result)
 
     def execute_series(self, user: int, series: Series[Any]) -> Sequence[Any]:
-        """The results as this user may see them. That takes longer, if he may not see all."""
+        """Apply a batch and return its compact results, using a slower path if any must be redacted."""
         application, ops = self._application, series.ops
         if not user or self._users.may(user, {right for op in ops for right in application.needs_to_see(op)}):
             return application.apply_series(ops, series.client)
         return [ops.brief(self.shown(user, op, application.apply(op, series.client))) for op in ops]
 
     def refusal(self, ops: Iterable[Any]) -> Refusal:
-        """It names the rights that these operations need."""
+        """Build a "forbidden" rejection that lists the permissions required by `ops`."""
         return Refusal("forbidden", tuple(dict.fromkeys(right for op in ops for right in self._application.needs(op))))
 
     def told(self, command: Any, result: Any) -> Any:
-        """The result; with the rights that the operation needs, if it was forbidden. (They follow from it, so that
-        nobody has to keep them.)"""
+        """Add the required permissions to a `FORBIDDEN` result, and return other results unchanged.
+
+        They are derived from the command, so the session table need not cache them.
+        """
         if result is not FORBIDDEN:
             return result
         return self.refusal(command.ops if type(command) is Series else (command.op,))

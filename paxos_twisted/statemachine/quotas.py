@@ -1,12 +1,11 @@
-"""Whose the rows of the application are, so that no user takes the room of all others.
+"""Per-user storage quotas, which keep one user from filling the whole state.
 
-A row belongs to whoever has written it last, and counts with ROW_BYTES and its length, until it is written again or
-removed, by anybody. The operator's rows count for nobody. What a user has follows from the rows alone, so all replicas
-find alike that it is too much.
+Each row is charged to the user who last wrote it, at `ROW_OVERHEAD_BYTES` plus its encoded size. The operator is never
+charged. Usage is derived from replicated rows, so all replicas agree on it.
 
-Where only commands that interfere have one order (EPaxos), those that write the same row have it, too. But what a user
-has in all is equal at all replicas only at a command that interferes with everything. So users are weighed at those,
-and what is found there counts until the next one. Replicas propose `WEIGH` when it is no longer true.
+EPaxos orders only interfering commands. That includes all writes to one row, but a user's total is the same on all
+replicas only at a command that interferes with everything. Quotas are therefore evaluated at those commands, and the
+result holds until the next one. Replicas propose `RECOMPUTE_USAGE` when it is out of date.
 """
 
 from collections import Counter
@@ -22,41 +21,42 @@ from paxos_twisted.statemachine.table import Note, Table
 from paxos_twisted.statemachine.users import User
 
 BYTES_BITS: Final = 40
-"""Of a number that holds a user and the length of a row: a small one takes a third of the memory."""
+"""Bits for the row size in an integer that also holds the user ID. Packing saves two thirds of the memory."""
 
 DIGEST_BYTES: Final = 16
-"""Nobody may find two rows with one digest: they would have no order, and replicas would differ in whose it is."""
+"""Size of a row's hash. It must resist collisions, or replicas could disagree about a row's owner."""
 
 _encode = msgspec.msgpack.Encoder().encode
 
 
 class Owners:
-    """The table, and what follows from it.
+    """Tracker of row ownership and per-user usage.
 
     Args:
-        room: bytes that a user may have, unless his row says otherwise.
-        is_ordered: all replicas apply all commands in one order.
+        users: The replicated user rows.
+        default_quota: Quota in bytes for users who have none of their own.
+        is_ordered: Whether all replicas apply commands in the same total order.
     """
 
     def __init__(self, users: Table[int, User], room: int, *, is_ordered: bool) -> None:
         self.table: Table[bytes, int] = Table("owners", tuple[bytes, int])
-        """The digest of a row's table and key -> its user and length."""
+        """Mapping from the hash of a row's table and key to its packed user ID and size."""
         self.used: Counter[int] = Counter()
-        """Bytes by user."""
+        """Usage by user ID."""
         self._users = users
         self._room = room
         self._is_ordered = is_ordered
-        self._changed: set[int] = set()  # at least all users whose `is_full` is no longer true
+        self._changed: set[int] = set()  # Superset of the users whose stored quota flag is stale.
 
     def derive(self) -> None:
-        """The tables hold other rows now."""
+        """Recompute usage after the tables have been replaced."""
         self.used.clear()
         for _, owned in self.table.items():
             self.used[owned >> BYTES_BITS] += owned & (1 << BYTES_BITS) - 1
         self._changed = {user for user, _ in self._users.items()}
 
     def note(self, user: int, notes: Iterable[Note]) -> None:
-        """An operation of this user has changed these rows."""
+        """Charge the rows that an operation modified to its user, crediting their previous owners."""
         if not (user or self.used):
             return
         for table, key, _ in notes:
@@ -72,19 +72,19 @@ class Owners:
                 self.table.pop(place)
 
     def room_of(self, user: int) -> int:
-        """Bytes that a user may have in the application's state."""
+        """Return a user's quota in bytes."""
         row = self._users.get(user)
         return (row.bytes_max if row is not None else 0) or self._room
 
     def is_full(self, user: int) -> bool:
-        """Whether a user may add nothing."""
+        """Return whether a user's quota is exhausted."""
         if self._is_ordered:
             return self.used[user] >= self.room_of(user)
         row = self._users.get(user)
         return row is not None and row.is_full
 
     def misjudged(self) -> set[int]:
-        """The users who count as full and have room, or the other way round."""
+        """Return the users whose stored quota flag no longer matches their usage."""
         self._changed = {
             user
             for user in self._changed
@@ -93,7 +93,10 @@ class Owners:
         return self._changed
 
     def weigh(self, changed: int = 0) -> None:
-        """All replicas have applied the same commands now. The last one may have changed the limit of a user."""
+        """Update stale quota flags. Call this only where all replicas have applied the same commands.
+
+        `changed_user` is a user whose quota may have just been changed.
+        """
         self._changed.add(changed)
         for user in sorted(self.misjudged()):
             self._users.writable(user)[user] = replace(self._users[user], is_full=not self.is_full(user))

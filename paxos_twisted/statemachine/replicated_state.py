@@ -1,4 +1,4 @@
-"""The replicated state: sessions and application, fed with decided commands in log order, and its pictures."""
+"""The replicated state machine, which applies decided commands, and its snapshots."""
 
 import hashlib
 from collections.abc import Callable, Iterator, Sequence
@@ -32,14 +32,14 @@ from paxos_twisted.statemachine.users import Users, user_of
 
 _encode = msgspec.msgpack.Encoder().encode
 ENGINE_PART = 255
-"""Stands in place of a table's number for what the engine puts into a snapshot."""
+"""Pseudo table ID under which a snapshot stores the engine's state."""
 
 USERS_PART, KEYS_PART, OWNERS_PART = 254, 253, 252
-"""The numbers of the table of users, of what lets them in, and of what is theirs."""
+"""Snapshot IDs of the user, token and row ownership tables."""
 
 
 class SnapshotError(Exception):
-    """A snapshot's pieces do not decode or do not have the digest that they should have. Nothing was installed."""
+    """A snapshot could not be decoded or has the wrong digest. The state is unchanged."""
 
 
 class UnsupportedCommandError(Exception):
@@ -49,28 +49,34 @@ class UnsupportedCommandError(Exception):
 _OTHER_VERSION_HINT: Final = "use the version that wrote the data to export it (see CHANGELOG.md)"
 
 NOT_EVERYWHERE: Final = (MemoryError, RecursionError, OSError)
-"""What an application may meet at one replica and not at another: how much memory and stack there is, files. The node
-must end rather than differ from the others."""
+"""Exceptions that may occur on only some replicas. They stop the node, which would otherwise diverge."""
 
 
 class _NoRoom(Exception):
-    """The state is full, and an operation would add to it."""
+    """An operation would grow the state although a quota is exhausted."""
 
 
 class _Forbidden(Exception):
-    """The user who asks has no right to this."""
+    """The user lacks a permission that the operation requires."""
 
 
 class ReplicatedState:
-    """What every replica holds alike after the same slots: EQ and XO of docs/fault-injection.md.
+    """The application state, sessions and users, identical on all replicas after the same commands.
 
-    An application that raises has a mistake, and every replica makes the same. So what the operation has written is
-    undone, and its client is told the same refusal everywhere; no process ends.
+    An application exception occurs on every replica alike. The operation is rolled back and rejected, and the node
+    keeps running.
 
-    The state has a quota, and all replicas find alike that it is full: they look at the same places of the log, each
-    multiple of `Limits.shards`, or at barriers. So it may grow beyond by what so many commands add (STATE_EXCESS_MIB),
-    or what is written until a barrier is decided, a second or so. From then on what would add to it is refused. So
-    it is for a user who has more in it than is his: see `Owners`.
+    To keep the state quota deterministic, it is checked at fixed points: at each multiple of `Limits.shards`, or at
+    barriers. The state can therefore overshoot by `STATE_QUOTA_OVERSHOOT_MIB`, or by about a second of writes while a
+    barrier is decided. After that, operations that would grow it are rejected. `QuotaTracker` enforces per-user quotas.
+
+    Args:
+        application: The application to run.
+        session_ttl_slots: Number of idle slots after which a session expires.
+        is_ordered: Whether all replicas apply commands in the same total order. If not, session age is measured in
+            generations.
+        state_quota_mib: Limit on `Application.size`, or None for the default. It must be the same on all replicas.
+        limits: Resource limits.
     """
 
     def __init__(
@@ -82,15 +88,14 @@ class ReplicatedState:
         state_mib: float | None = None,
         limits: Limits = LIMITS,
     ) -> None:
-        """`is_ordered`: all replicas apply all commands in one order. Otherwise sessions are counted in generations.
-        `state_mib`: the quota, see `Application.size`; equal at all replicas."""
         self.application = application
         self.limits = limits
         self.is_ordered = is_ordered
         outcome_type: Any = application.result_type
         kind = request_type(application.op_type, application.series_type) | Seal | UserChange | None
         if application.series_type is not None:
-            assert not (application.stamps or application.event_type)  # nobody looks into a series for those
+            # Batches support neither timestamps nor subscriptions.
+            assert not (application.stamps or application.event_type)
             outcome_type |= bytes
         self._plain = self._without_stamp if application.stamps else None
         self.sessions = Sessions(
@@ -101,53 +106,56 @@ class ReplicatedState:
         self._size_max = int((state_mib or limits.state_mib) * 2**20)
         self.owners = Owners(self.users.table, self._size_max // 2, is_ordered=is_ordered)
         self.applied: Slot = NO_SLOT
-        """Every slot up to here is applied; never goes down."""
+        """The slot up to which all commands have been applied."""
         if not is_ordered:
-            kind |= Barrier  # it looks like a command that no client waits for
+            kind |= Barrier
         self.decoder: msgspec.msgpack.Decoder[list[Command[Any] | Series[Any] | None]] = msgspec.msgpack.Decoder(
             list[kind]  # type: ignore[valid-type]
         )
-        """Decodes a run (see `paxos_twisted.protocol.command.array_of`)."""
+        """Decoder for a run that has been passed through `wrap_in_array`."""
         self.commands_applied = 0
         self.duplicates = 0
         self.noops = 0
         self.engine_part = b""
-        """What the engine had put into the snapshot that was installed last."""
+        """The engine state from the last installed snapshot."""
         self.epoch = 0
-        """How often the members have changed."""
+        """Number of reconfigurations so far."""
         self.seal: Seal | None = None
-        """What has ended the epoch; nothing is applied any more."""
+        """The command that ended the epoch, if any. Nothing more is applied until the next epoch starts."""
         self._since_barrier = 0
         self.is_full = False
-        """The application's state is as large as it may become."""
+        """Whether the state quota is exhausted."""
         self.snapshot_bytes = 0
-        """Length of the snapshot that was installed last."""
+        """Size of the last installed snapshot."""
         self.from_snapshot = 0
-        """Slots whose effect came with a snapshot. The four together are always `applied` + 1."""
-        self._series: tuple[bool, int] | None = None  # the last one: applied as new, and slots that are still to come
+        """Slots skipped by snapshots. With `commands_applied`, `duplicates` and `noops`, it sums to `applied + 1`."""
+        self._series: tuple[bool, int] | None = None  # (is new, remaining slots) of the current batch.
         self.is_awaited: Callable[[int], bool] = lambda client: True
-        """Whether anybody here wants to know what a client is answered. Reads of the others are not executed: they take
-        long, change nothing, and the answer of one replica is enough."""
-        self._notes: list[Note] = []  # what the operation that is being executed has changed
+        """Predicate for whether a client awaits its reply on this node. Other clients' logged reads are skipped."""
+        self._notes: list[Note] = []  # Rows modified by the current operation.
         for table in application.tables():
             table.notes = self._notes
             table.part_rows = limits.part_rows
         self.failures: list[ApplicationFailed] = []
-        """Operations at which the application failed. Whoever reads them clears them."""
+        """Application exceptions that have not been reported yet. The consumer clears the list."""
 
     def apply(self, slot: Slot, commands: Sequence[Command[Any] | Series[Any] | None]) -> list[Any]:
-        """Apply the commands of consecutive slots from `slot` = `applied` + 1 on.
+        """Apply the commands of consecutive slots.
+
+        Args:
+            slot: The first slot, which must be `applied + 1`.
+            commands: The decoded commands, with None for a no-op.
 
         Returns:
-            For each command its result, or a `Refusal` by the session table, or None for a no-op, or for a read that
-            nobody here waits for; for a series the encoded list of its results. Nothing for what stands behind a seal.
+            One entry per command: the result, a `Rejection`, or the encoded results of a batch. It is None for no-ops,
+            internal commands and reads that no local client awaits. The list ends early at a reconfiguration.
         """
         assert slot == self.applied + 1, f"slot {slot} is not the next after {self.applied}"
         if not self.is_ordered:
             return self._apply_in_generations(commands)
         claim, execute, read_types = self.sessions.claim, self._executor(), self.application.read_types
         plain, notes = self._plain, self._notes
-        due = slot + -slot % self.limits.shards  # the next slot at which sessions may expire
+        due = slot + -slot % self.limits.shards
         claimed = 0
         results: list[Any] = []
         rest = iter(commands)
@@ -193,7 +201,7 @@ class ReplicatedState:
                 assert type(command) is Series
                 results.append(self._apply_series(slot, command))
                 noops = commands[len(results) : len(results) + len(command.ops) - 1]
-                if noops.count(None) == len(noops):  # as it came, all at once; pieces of a series go the long way
+                if noops.count(None) == len(noops):  # Fast path: skip the batch's padding in one step.
                     results += islice(rest, len(noops))
                     self._pass_over(slot + 1, len(noops))
                     execute = self._executor()
@@ -219,7 +227,7 @@ class ReplicatedState:
             ) from error
 
     def read(self, op: Any, client: int, date_ms: Callable[[], int]) -> Any:
-        """What `op`, which only reads, gives after slot `applied`; a Refusal, if the application fails at it."""
+        """Execute a read against the applied state. Return a `Rejection` if it is forbidden or raises."""
         try:
             if self._plain is not None:
                 op = self.application.stamp(op, date_ms())
@@ -237,7 +245,7 @@ class ReplicatedState:
             return FAILED
 
     def _apply_carefully(self, stamp: Slot, command: Command[Any]) -> Any:
-        """One command, which may be a repetition, a session's first, or a read that is not kept."""
+        """Apply a command that may be a duplicate, the first of its session, or an uncached read."""
         result = self.sessions.find(command)
         if result is not None:
             self.duplicates += 1
@@ -257,7 +265,7 @@ class ReplicatedState:
         return result
 
     def _apply_series(self, slot: Slot, series: Series[Any]) -> Any:
-        """All operations at once. The slots behind this one, which hold no-ops, count for them."""
+        """Apply all operations of a batch at its first slot."""
         outcome = self._rights.told(series, self.sessions.find(series))
         if outcome is None and series.ack != series.seq:
             outcome = Refusal("window")
@@ -295,7 +303,7 @@ class ReplicatedState:
         self.owners.weigh(self.users.called(change.name))
 
     def _executor(self) -> Callable[[Any, int], Any]:
-        """What executes operations until the state is full, or users change."""
+        """Return the function that executes operations. It is valid until the quota status or the users change."""
         return self._execute_if_allowed if self.is_full or self.users.are_there else self.application.apply
 
     def _execute_if_allowed(self, op: Any, client: int) -> Any:
@@ -310,11 +318,11 @@ class ReplicatedState:
         return self._rights.shown(user, op, result) if user else result
 
     def _has_no_room(self, user: int) -> bool:
-        """Whether the state is full, or the user's part of it."""
+        """Return whether the state quota or the user's quota is exhausted."""
         return self.is_full or (user > 0 and self.owners.is_full(user))
 
     def _look_around(self, slot: Slot) -> None:
-        """At certain places of the log: which sessions have expired, and whether the state is full."""
+        """Expire sessions and check the state quota. All replicas do this at the same slots."""
         self.sessions.expire(slot)
         self._weigh()
 
@@ -334,7 +342,7 @@ class ReplicatedState:
             return self.is_full
 
     def _fail(self, slot: Slot, command: Command[Any] | Series[Any], error: Exception) -> int:
-        """Undo what the application had done when it raised. Returns the place of the refusal in KEPT."""
+        """Roll back a failed operation and return the index of its rejection in `CACHED_REJECTIONS`."""
         if isinstance(error, _NoRoom):
             return 1
         if isinstance(error, _Forbidden):
@@ -346,7 +354,7 @@ class ReplicatedState:
         return 0
 
     def _without_stamp(self, op: Any) -> Any:
-        """A repetition may have been stamped anew."""
+        """Zero the timestamp of `op`, so that retries have the same checksum."""
         try:
             return self.application.stamp(op, 0)
         except Exception as error:
@@ -354,7 +362,7 @@ class ReplicatedState:
             return op
 
     def _pass_over(self, slot: Slot, count: int) -> None:
-        """Slots of a series behind its first one."""
+        """Account for `count` padding slots of a batch, running any maintenance that is due in them."""
         if count:
             assert self._series is not None
             self._count_series_slots(self._series, count)
@@ -370,7 +378,7 @@ class ReplicatedState:
         self._series = (is_new, slots - count) if slots > count else None
 
     def _apply_in_generations(self, commands: Sequence[Command[Any] | Series[Any] | None]) -> list[Any]:
-        """The same where positions differ between replicas: nothing that they share may depend on one."""
+        """Apply commands without letting the replicated state depend on slots, which differ between replicas."""
         sessions = self.sessions
         results: list[Any] = []
         for command in commands:
@@ -404,7 +412,7 @@ class ReplicatedState:
         return results
 
     def pass_seal(self, seal: Seal) -> None:
-        """Make of the state after `seal` what the next epoch begins with."""
+        """Convert the state after a reconfiguration into the initial state of the next epoch."""
         self.application.format = seal.format
         self.engine_part = b""
         if not self.is_ordered:
@@ -412,17 +420,17 @@ class ReplicatedState:
             self.applied = seal.position
 
     def begin(self, epoch: int) -> None:
-        """Apply commands again: those of this epoch."""
+        """Resume applying commands in `epoch`."""
         self.epoch, self.seal = epoch, None
 
     @property
     def birth(self) -> int:
-        """What a client that chooses its id now takes for the birth of its session."""
+        """The value of `Command.session_start` for a session created now."""
         return self.applied if self.is_ordered else self.sessions.generation
 
     @property
     def wants_barrier(self) -> bool:
-        """A generation of sessions should end: somebody should propose a barrier."""
+        """Whether a barrier should be proposed, to sweep sessions or update the quota status."""
         if self.is_ordered:
             return False
         has_changed = self._is_too_large() is not self.is_full
@@ -430,29 +438,29 @@ class ReplicatedState:
 
     @property
     def barrier(self) -> bytes:
-        """The command that this replica would propose for that."""
+        """The encoded barrier that this replica would propose."""
         return msgspec.msgpack.encode(Barrier(self.sessions.oldest))
 
     @property
     def wants_weighing(self) -> bool:
-        """A user has filled his part of the state, or has room again: somebody should propose `WEIGH`."""
+        """Whether `RECOMPUTE_USAGE` should be proposed because a user's usage has crossed the quota."""
         return not self.is_ordered and bool(self.owners.misjudged())
 
     def tables(self) -> dict[int, Parts[Any, Any]]:
-        """By the numbers that they have in snapshots: the sessions, the application's tables, the users."""
+        """Return the session, application and user tables, keyed by their IDs in snapshots."""
         own: dict[int, Parts[Any, Any]] = {USERS_PART: self.users.table, KEYS_PART: self.users.keys}
         own[OWNERS_PART] = self.owners.table
         return {**dict(enumerate((self.sessions.table, *self.application.tables()))), **own}
 
     def photograph(self) -> "Picture":
-        """Start a picture of the state after slot `applied`."""
+        """Start a copy-on-write snapshot of the state as of slot `applied`."""
         return Picture(self)
 
     def install(self, slot: Slot, pieces: Sequence[bytes], digest: str) -> None:
-        """Replace the whole state by a snapshot, or raise and leave it as it was.
+        """Atomically replace the state with a snapshot.
 
         Raises:
-            SnapshotError: the pieces do not decode, or do not have this digest.
+            SnapshotError: The chunks cannot be decoded or do not match `digest`.
         """
         assembly = Assembly(self, slot)
         for piece in pieces:
@@ -461,7 +469,7 @@ class ReplicatedState:
         self.take_over(assembly)
 
     def take_over(self, assembly: "Assembly") -> None:
-        """Replace the whole state by one that was put together, and checked."""
+        """Replace the state with the contents of a loader whose snapshot has been verified."""
         for number, table in self.tables().items():
             table.take_over(assembly.tables[number])
         self.application.derive()
@@ -476,24 +484,24 @@ class ReplicatedState:
 
 
 class Assembly:
-    """A state that is put together from the pieces of a snapshot, one after the other: nobody has to keep them."""
+    """Incremental deserializer that loads snapshot chunks into new tables without retaining the chunks."""
 
     def __init__(self, state: ReplicatedState, slot: Slot) -> None:
         self.slot = slot
         self.tables = {number: table.like() for number, table in state.tables().items()}
         self.digest = ""
-        """Of all pieces, once `check` was called."""
+        """Digest of the snapshot, set by `verify`."""
         self.size = 0
-        """Bytes of the pieces."""
+        """Total size of the chunks in bytes."""
         self._hashes = StateDigest(slot)
         self._engine_parts: list[bytes] = []
-        self._error: Exception | None = None  # the first that a row has led to
+        self._error: Exception | None = None  # First error from loading a row.
 
     def add(self, piece: bytes) -> None:
-        """The next piece.
+        """Load the next chunk.
 
         Raises:
-            SnapshotError: it is none.
+            SnapshotError: The chunk is malformed.
         """
         try:
             parts = _decode_piece(piece)
@@ -510,13 +518,13 @@ class Assembly:
                         raise ValueError(f"this version does not support table {index}; {_OTHER_VERSION_HINT}")
                     self.tables[index].load((count, body))
         except (*_MALFORMED, KeyError) as error:
-            self._error = error  # damaged, or made by somebody who is wrong: the digest will tell
+            self._error = error  # Deferred, since the digest distinguishes corruption from incompatibility.
 
     def check(self, digest: str) -> None:
-        """All pieces were added: they must decode, and have this digest.
+        """Validate the snapshot after all chunks have been added.
 
         Raises:
-            SnapshotError: they do not.
+            SnapshotError: The digest does not match, or a row could not be loaded.
         """
         self.digest = self._hashes.digest()
         if self.digest != digest:
@@ -526,7 +534,7 @@ class Assembly:
 
     @property
     def engine_part(self) -> bytes:
-        """What the engine has put into the snapshot; empty when it has nothing of its own there."""
+        """The engine state in the snapshot, or empty bytes if there is none."""
         return b"".join(self._engine_parts)
 
     def _does_not_decode(self, error: Exception) -> SnapshotError:
@@ -534,7 +542,11 @@ class Assembly:
 
 
 class Picture:
-    """The state after one slot, as pieces for a snapshot and as a digest. Taken a little at a time."""
+    """Incremental serializer for the replicated state as of one slot.
+
+    It reads copy-on-write views of the tables, so the node can keep applying commands. Call `next_chunk` until it
+    returns None, then call `digest`.
+    """
 
     def __init__(self, state: ReplicatedState) -> None:
         self.slot = state.applied
@@ -544,13 +556,13 @@ class Picture:
         self._engine_part = b""
 
     def add_engine_part(self, part: bytes) -> None:
-        """Put what belongs to the engine before the state. Called at once after the picture was started."""
+        """Include the engine's state ahead of the tables. Call this before the first `next_chunk`."""
         self._engine_part = part
 
     def next_piece(self) -> bytes | None:
-        """Encode some further rows and return them as one piece; None after the last.
+        """Serialize and return the next chunk, or None when the snapshot is complete.
 
-        As much as takes a few milliseconds at most, but not less: while a picture is being taken, writes cost more.
+        A chunk takes a few milliseconds. Smaller chunks would prolong the snapshot, during which writes are slower.
         """
         parts: list[_Part] = []
         size = 0
@@ -576,28 +588,28 @@ class Picture:
         return msgspec.msgpack.encode(parts)
 
     def digest(self) -> str:
-        """The digest, once `next_piece` has returned None."""
+        """Return the snapshot's digest. This is valid only after `next_chunk` has returned None."""
         assert not self._tables
         return self._hashes.digest()
 
 
 class StateDigest:
-    """The digest of a state, however its rows are spread over pieces."""
+    """Incremental state hash that is independent of chunk boundaries."""
 
     def __init__(self, slot: Slot) -> None:
         self._slot = slot
-        self._hashes: dict[int, hashlib._Hash] = {}  # of each table's rows
+        self._hashes: dict[int, hashlib._Hash] = {}  # By table ID.
 
     def add(self, parts: "list[_Part]") -> None:
-        """The next rows."""
+        """Hash the sections of a decoded chunk."""
         for index, _, body in parts:
             self._hashes.setdefault(index, hashlib.sha256()).update(body)
 
     def add_piece(self, piece: bytes) -> None:
-        """The next piece of a snapshot.
+        """Decode and hash a chunk.
 
         Raises:
-            SnapshotError: it does not decode.
+            SnapshotError: The chunk is malformed.
         """
         try:
             self.add(_decode_piece(piece))
@@ -605,7 +617,7 @@ class StateDigest:
             raise SnapshotError(f"a piece of the snapshot of slot {self._slot} does not decode: {error}") from error
 
     def digest(self) -> str:
-        """Of all that was added."""
+        """Return the hex SHA-256 digest of the slot and all sections added so far."""
         whole = hashlib.sha256(self._slot.to_bytes(8, "big", signed=True))
         for index, one in sorted(self._hashes.items()):
             whole.update(bytes([index]) + one.digest())
@@ -613,10 +625,10 @@ class StateDigest:
 
 
 def digest_of(slot: Slot, pieces: Sequence[bytes]) -> str:
-    """The digest that `Picture.digest` gives for these pieces.
+    """Compute the digest of a serialized snapshot.
 
     Raises:
-        SnapshotError: a piece does not decode.
+        SnapshotError: A chunk is malformed.
     """
     digest = StateDigest(slot)
     for piece in pieces:
@@ -625,14 +637,14 @@ def digest_of(slot: Slot, pieces: Sequence[bytes]) -> str:
 
 
 def pieces_of(state: ReplicatedState) -> Iterator[bytes]:
-    """All pieces of a picture of `state`, taken at once."""
+    """Yield all chunks of a new snapshot of `state`."""
     picture = state.photograph()
     while (piece := picture.next_piece()) is not None:
         yield piece
 
 
 def replay(state: ReplicatedState, slot: Slot, count: int, body: bytes, last: Slot | None = None) -> None:
-    """Apply what the state lacks of a run that was applied before, or elsewhere: up to a seal, or to slot `last`."""
+    """Apply the unapplied part of a stored run, stopping after a reconfiguration or after `last_slot`."""
     first = Slot(state.applied + 1)
     if state.seal is None and slot + count > first:
         assert slot <= first, f"slot {first} is missing"
@@ -642,22 +654,21 @@ def replay(state: ReplicatedState, slot: Slot, count: int, body: bytes, last: Sl
 
 
 def _be_sure(error: Exception) -> None:
-    """Raise it again, unless every replica meets it."""
+    """Re-raise `error` if it may not occur on every replica."""
     if isinstance(error, NOT_EVERYWHERE):
         raise error
 
 
 def is_refusal(result: Any) -> bool:
-    """Whether a result is the session table's refusal instead of the application's answer."""
+    """Return whether `result` is a `Rejection` rather than an application result."""
     return type(result) is Refusal
 
 
 _Part = tuple[Annotated[int, Meta(ge=0, le=255)], Annotated[int, Meta(ge=0, lt=2**32)], bytes]
-"""Number of a table, and rows of it; or ENGINE_PART, 0, and some bytes."""
+"""A chunk section: `(table ID, row count, encoded rows)` or `(ENGINE_STATE_ID, 0, data)`."""
 
 _MALFORMED = (msgspec.DecodeError, ValueError, RecursionError)
-"""What msgspec raises for bytes that are not of the type asked for, also for bad text and deep nesting; and what tables
-say of rows that are not in order."""
+"""Exceptions caused by malformed data: wrong types, invalid UTF-8, excessive nesting or unsorted rows."""
 
 
 def _decode_piece(piece: bytes) -> list[_Part]:

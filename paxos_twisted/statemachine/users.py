@@ -1,15 +1,15 @@
-"""Who may do what: the users and their rights, as a part of the replicated state.
+"""Users, credentials and permissions in the replicated state.
 
-The id of a session says whose it is. So every replica knows who asks, and no command is a byte longer for it:
+A session ID encodes its user, so replicas can authorize a command without an extra field::
 
-    0 | random (63 bits)                     the operator; where connections are in clear text, everybody
-    1 | user (20 bits) | random (43 bits)    somebody else
+    0 | random (63 bits)                        the operator, or any client if TLS is disabled
+    1 | user ID (20 bits) | random (43 bits)    any other user
 
-The node that holds a connection knows the user by the certificate, and lets nobody take the ids of others. What users
-may do is decided where a command is applied, from this table alone: so all replicas decide alike.
+The node that accepts a connection authenticates the user and rejects other users' session IDs. Authorization happens at
+apply time and uses only this table, so it is deterministic.
 
-A right is a few words, as an application or an order to a node asks for them: "account 17". With a star at its end it
-stands for all that begin so: "account *". `ALL` stands for everything.
+A permission is a string defined by the application or the admin API, such as "account 17". A trailing asterisk matches
+any suffix, as in "account *". `ALL_PERMISSIONS` matches everything.
 """
 
 from collections import Counter
@@ -30,49 +30,52 @@ Holder = TypeVar("Holder")
 
 ALL: Final = "all"
 SPEAK_AS: Final = "speak-as "
-"""And a name: to appear under it. Everybody may use his own."""
+"""Prefix of the permission to act under a given name. Users may always use their own."""
 
 RANDOM_BITS: Final = 43
 OWN_MAX: Final = (1 << RANDOM_BITS) - 1
-"""The random part of a session's id."""
+"""Mask for the random part of a session ID."""
 
 NUMBERS: Final = 1 << 20
-"""How many there are. None is used twice, whoever is removed."""
+"""Size of the user ID space. IDs are never reused."""
 
 KEYS_MAX: Final = 16
-"""Of one user. A further one takes the place of the token that ends first."""
+"""Maximum number of tokens per user. A new token replaces the one that expires first."""
 
 Outcome = Literal["done", "unknown", "operator", "full"]
-"""What became of a change. unknown: there is no such user. operator: he always may do everything. full: there are
-USERS_MAX users, those included that were removed."""
+"""The outcome of a `UserChange`.
+
+"unknown" means that the user does not exist, "operator" that the operator cannot be restricted, and "full" that the
+table has `USERS_MAX` rows, including deleted users.
+"""
 
 
 class User(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A row of the table."""
+    """A row of the user table."""
 
     name: str
     rights: tuple[str, ...] | None
-    """None: the user was removed. The row stays, as the certificates do."""
+    """The user's permissions, or None for a deleted user, whose row remains to keep certificates revoked."""
     since_ms: int = 0
-    """Certificates that were issued before do not count any more."""
+    """Certificates issued at or before this time, in Unix milliseconds, are revoked."""
     bytes_max: int = 0
-    """See `UserChange`."""
+    """The user's quota, or 0 for the default."""
     is_full: bool = False
-    """He had no room left when he was weighed last, see `paxos_twisted.statemachine.quotas`."""
+    """Whether the quota was exhausted when it was last evaluated. See `paxos_twisted.statemachine.quotas`."""
     ahead_ms: tuple[int, ...] = ()
-    """Later dates of certificates that do not count either: they were made by a clock that was ahead."""
+    """Issue times of revoked certificates that a fast clock dated after `revoked_until_ms`."""
 
     def logged_out(self, change: UserChange) -> "User":
-        """The same user, whose certificates do not count any more."""
+        """Return a copy of this row with all existing certificates revoked."""
         since_ms = max(self.since_ms, change.time_ms)
         ahead_ms = sorted({date for date in self.ahead_ms + change.issued_ms if date > since_ms})
         return replace(self, since_ms=since_ms, ahead_ms=tuple(ahead_ms[-DATES_MAX:]))
 
     def check(self, who: Who, now_ms: int) -> None:
-        """Whether a certificate of his counts.
+        """Check a certificate of this user for revocation.
 
         Raises:
-            Stranger: it was taken back, or may have been.
+            AuthenticationError: The certificate is revoked, or is postdated and so may be.
         """
         named = who if who.kind == NODE else who.name
         if who.issued_ms <= self.since_ms or who.issued_ms in self.ahead_ms:
@@ -85,34 +88,37 @@ class User(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class Key(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """What lets a user in who has no certificate. The table has it by the SHA-256 of the token."""
+    """A token or password credential, stored under the SHA-256 hash of the token."""
 
     user: int
     ends_ms: int
-    """Since 1970. The nodes that are asked look at it, `apply` never does."""
+    """Expiry time in Unix milliseconds. It is checked during authentication, never in `apply`."""
     is_password: bool
-    """It has no end."""
+    """Whether the token is derived from a password, in which case it never expires."""
 
 
 def digest_of(token: str) -> str:
-    """What the state knows of a token."""
+    """Return the hash under which a token is stored."""
     return sha256(token.encode()).hexdigest()
 
 
 def user_of(client: int) -> int:
-    """The number of the user whose session this is; 0: the operator's."""
+    """Return the user ID encoded in a session ID. The operator's is 0."""
     return client >> RANDOM_BITS & NUMBERS - 1 if client > CLIENT_ID_MAX else 0
 
 
 def session_id(user: int, number: int) -> ClientId:
-    """The id of a user's session, from a random number of 63 bits."""
+    """Build a session ID for a user from 63 random bits."""
     own = number & OWN_MAX
     return ClientId(CLIENT_ID_MAX + 1 | user << RANDOM_BITS | own if user else number)
 
 
 def giving_way(held: Mapping[Holder, int], user: Callable[[Holder], int], room: int) -> Iterator[Holder]:
-    """The sessions or connections that go, until what the others hold fits into `room`. Each belongs to the user who
-    holds most, and is the first of his that holds at least half as much as they do on average."""
+    """Yield the sessions or connections to evict until the rest fit in `capacity`.
+
+    Each victim belongs to the user with the largest total. It is that user's first entry in `usage` that is at least
+    half their average size.
+    """
     total = sum(held.values())
     if total <= room:
         return
@@ -131,40 +137,46 @@ def giving_way(held: Mapping[Holder, int], user: Callable[[Holder], int], room: 
 
 
 class Users:
-    """The table, and who wants to know of its changes."""
+    """The replicated user and token tables, with local change notifications."""
 
     def __init__(self) -> None:
         self.table: Table[int, User] = Table("users", tuple[int, User])
-        """By number."""
+        """Users by ID."""
         self.keys: Table[str, Key] = Table("keys", tuple[str, Key])
         self.are_there = False
-        """There is somebody in the table. (Asked for each command.)"""
+        """Whether the table is non-empty, cached for the hot path."""
         self.on_change: Callable[[], object] = lambda: None
-        """Called when rows have changed."""
+        """Callback that runs after the rows have changed."""
         self.waiting: dict[str, Callable[[Outcome], object]] = {}
-        """Who waits here for a change, by its `word`."""
+        """Callbacks of local requests that await a change, keyed by `UserChange.nonce`."""
         self._numbers: dict[str, int] = {}
 
     def take_over(self) -> None:
-        """The table holds other rows now."""
+        """Rebuild the name index after the tables have been replaced."""
         self._numbers = {user.name: number for number, user in self.table.items()}
         self.are_there = bool(self._numbers)
         self.on_change()
 
     def called(self, name: str) -> int:
-        """The number of the user who has this name, or had it last; 0: nobody but the operator."""
+        """Return the latest user ID for `name`, or 0 for the operator and for unknown names."""
         return self._numbers.get(name, 0)
 
     def revoked_nodes(self) -> tuple[int, ...]:
-        """Those that were logged out."""
+        """Return the IDs of the nodes whose certificates have been revoked."""
         return tuple(sorted(int(name.partition("-")[2]) for name in self._numbers if name.startswith(f"{NODE}-")))
 
     def number_of(self, who: Who | None, now_ms: int) -> int:
-        """The number of the user whom a certificate names. Who needs none, as all is in clear text, counts as the
-        operator, and so do nodes. `now_ms`: the date at the node that is asked.
+        """Map a certificate's principal to a user ID.
+
+        Args:
+            principal: The certificate's subject, or None if TLS is disabled.
+            now_ms: This node's wall-clock time, used to detect postdated certificates.
+
+        Returns:
+            The user ID. The operator, nodes and plaintext connections all map to 0.
 
         Raises:
-            Stranger: there is no such user, or the certificate was taken back.
+            AuthenticationError: The user does not exist, or the certificate is or may be revoked.
         """
         if who is None:
             return 0
@@ -182,7 +194,7 @@ class Users:
         return number
 
     def may(self, number: int, needed: Iterable[str]) -> bool:
-        """Whether a user has all these rights."""
+        """Return whether a user has all the `required` permissions."""
         if not number:
             return True
         user = self.table.get(number)
@@ -195,7 +207,7 @@ class Users:
         return True
 
     def apply(self, change: UserChange) -> None:
-        """Carry out what was decided, and tell whoever waits for it."""
+        """Apply a decided change and notify the request that awaits it, if any."""
         outcome = self._apply(change)
         if outcome == "done":
             self.are_there = True
@@ -218,7 +230,8 @@ class Users:
             for key in self._keys_of(number):
                 self.keys.pop(key)
         if name == OPERATOR:
-            row = replace(self.table.get(0) or User(name, (ALL,)), since_ms=0)  # a wrong date must not lock him out
+            # Reset the cutoff, so that a wrong clock cannot lock the operator out.
+            row = replace(self.table.get(0) or User(name, (ALL,)), since_ms=0)
             self.table.writable(0)[0] = row.logged_out(change)
             return "done"
         if known is not None and known.rights is not None:
@@ -231,7 +244,8 @@ class Users:
                 row = replace(known.logged_out(change), rights=rights)
             self.table.writable(number)[number] = row
             return "done"
-        is_node = change.kind == "log-out" and name.startswith(f"{NODE}-")  # its row is that of a removed user
+        # A revoked node is stored as a deleted user.
+        is_node = change.kind == "log-out" and name.startswith(f"{NODE}-")
         if change.kind != "set" and not is_node:
             return "done" if known is not None and change.kind == "remove" else "unknown"
         new = max(self._numbers.values(), default=0) + 1
@@ -239,13 +253,13 @@ class Users:
             return "full"
         row = User(name, None) if known is None else User(name, None, known.since_ms, ahead_ms=known.ahead_ms)
         self.table.writable(new)[new] = row.logged_out(change) if is_node else replace(row, rights=change.rights)
-        if known is not None:  # only now, so that the highest number is always there
+        if known is not None:  # Delete last, so that the highest ID is always in the table.
             self.table.pop(number)
         self._numbers[name] = new
         return "done"
 
     def _add_key(self, digest: str, new: Key) -> None:
-        """A password takes the place of the one before."""
+        """Store a token. A new password replaces the previous one."""
         own = self._keys_of(new.user)
         for key in own:
             if new.is_password and self.keys[key].is_password:
@@ -259,5 +273,5 @@ class Users:
 
 
 def covers(right: str, need: str) -> bool:
-    """Whether who has `right` has what is needed."""
+    """Return whether the `granted` permission implies the `required` one."""
     return right in (ALL, need) or (right.endswith("*") and need.startswith(right[:-1]))

@@ -1,10 +1,12 @@
-"""An archive: a folder with backups, and beside each of them the commands that were applied after it.
+"""The archive format for point-in-time recovery: base backups, each with the log that follows it.
 
-    2026-12-22T140000Z.backup    the state after a slot, see `paxos_twisted.storage.backup`
-    2026-12-22T140000Z.log       length, Page | length, Page | …
+An archive directory contains pairs of files::
 
-A node answers with a passage and its checksum. They are written down as they came, and compressed. Dates are those of
-the clock where the archive is written, so it does not matter whether the clocks of the nodes are right.
+    2026-12-22T140000Z.backup    the state as of one slot; see paxos_twisted.storage.backup
+    2026-12-22T140000Z.log       length, SegmentRecord | length, SegmentRecord | …
+
+Nodes serve checksummed log segments, which are compressed but otherwise stored as received. Timestamps come from the
+archiver's clock, so they do not depend on the nodes' wall clocks.
 """
 
 import os
@@ -24,53 +26,53 @@ from paxos_twisted.consensus.engine import DecidedRun
 from paxos_twisted.storage.directory import sync_directory
 
 GONE: Final = 410
-"""HTTP status: the node does not have these commands, or not any more."""
+"""HTTP status returned when a node does not have the requested part of the log."""
 
 NAME: Final = "%Y-%m-%dT%H%M%SZ"
-"""Of a backup and its log."""
+"""The `strftime` format of archive file names."""
 BACKUP: Final = ".backup"
 LOG: Final = ".log"
 UNFINISHED: Final = ".unfinished"
-"""Behind the name of a backup while it is written."""
+"""Suffix of a backup that is still being written."""
 
 PAGE_BYTES_MAX: Final = 64 * 1024 * 1024
-"""No page is so long."""
+"""Upper bound on the size of a valid segment record."""
 
 QUIET_MS: Final = 60_000
-"""That nothing was asked of the cluster is written down so often."""
+"""Interval at which an empty segment is written while the cluster is idle."""
 
 
 class PassageError(Exception):
-    """This is no passage, or it is damaged."""
+    """A log segment is malformed or fails its checksum."""
 
 
 class Passage(msgspec.Struct, array_like=True, frozen=True, tag="passage"):
-    """What was applied behind a slot."""
+    """Consecutive runs that were applied after `slot`."""
 
     log: str
-    """In which log that slot is, see `paxos_twisted.replica.log_tail`."""
+    """ID of the log that `slot` refers to. See `paxos_twisted.replica.log_tail`."""
     slot: Slot
     now_ms: int
-    """When the node said so, by its monotonic clock."""
+    """Time at which the node produced the segment, on its monotonic clock."""
     runs: list[tuple[int, DecidedRun]]
-    """When each was decided, by the same clock. The first may begin earlier."""
+    """The runs with their decision times, on the clock of `now_ms`. The first may start at or before `slot`."""
     is_all: bool
-    """There was nothing more."""
+    """Whether the segment reaches the end of the applied log."""
     next: tuple[str, Slot] | None = None
-    """Another log goes on behind this slot of its own: the members have changed."""
+    """The `(log ID, slot)` after which to continue if the log changes, as it does after a reconfiguration."""
 
     @property
     def end(self) -> tuple[str, Slot]:
-        """The log and the slot behind which the next passage begins."""
+        """The `(log ID, slot)` after which the next segment starts."""
         last = Slot(self.runs[-1][1].slot + self.runs[-1][1].count - 1) if self.runs else self.slot
         return self.next or (self.log, last)
 
 
 class Page(msgspec.Struct, array_like=True, frozen=True):
-    """A passage in a file."""
+    """An encoded segment as stored in an archive file."""
 
     date_ms: int
-    """When it was written, since 1970."""
+    """Time at which it was archived, in Unix milliseconds."""
     sealed: bytes
 
 
@@ -80,16 +82,16 @@ _page = msgspec.msgpack.Decoder(Page)
 
 
 def seal_passage(passage: Passage) -> bytes:
-    """The bytes of a passage, behind their checksum."""
+    """Encode a segment, prefixed with its CRC-32."""
     body = _encode(passage)
     return crc32(body).to_bytes(4, "big") + body
 
 
 def open_passage(sealed: bytes) -> Passage:
-    """Read it.
+    """Verify and decode the output of `encode_segment`.
 
     Raises:
-        PassageError: it is damaged.
+        SegmentError: The data is corrupt or malformed.
     """
     body = sealed[4:]
     if crc32(body).to_bytes(4, "big") != sealed[:4]:
@@ -101,24 +103,24 @@ def open_passage(sealed: bytes) -> Passage:
 
 
 class Read(msgspec.Struct, frozen=True):
-    """A passage that was read from a file."""
+    """A segment read from an archive file."""
 
     passage: Passage
     date_ms: int
-    """When it was written."""
+    """Time at which it was archived, in Unix milliseconds."""
     stop: int
-    """Where it ends in the file."""
+    """File offset just past the segment."""
 
     def date_of(self, decided_ms: int) -> int:
-        """The date of a moment of the node's clock."""
+        """Convert a time on the node's monotonic clock to Unix milliseconds."""
         return self.date_ms - (self.passage.now_ms - decided_ms)
 
 
 def passages(path: Path) -> Iterator[Read]:
-    """Those of a file, up to its end or the first that is damaged or does not follow the one before.
+    """Yield the segments of a file, stopping at the first that is corrupt or not contiguous.
 
     Raises:
-        OSError: it cannot be read.
+        OSError: The file cannot be read.
     """
     end: tuple[str, Slot] | None = None
     with path.open("rb") as file:
@@ -138,18 +140,18 @@ def passages(path: Path) -> Iterator[Read]:
 
 
 def is_damaged(path: Path) -> bool:
-    """Whether `passages` leaves out something that was written. A last write that has not ended does not count.
+    """Return whether a file has data that `read_segments` cannot reach, other than a torn final write.
 
     Raises:
-        OSError: it cannot be read.
+        OSError: The file cannot be read.
     """
-    size = path.stat().st_size  # first: more may be written meanwhile
+    size = path.stat().st_size  # Read the size first, since the archiver may still be appending.
     stop = max((read.stop for read in passages(path)), default=0)
     with path.open("rb") as file:
         file.seek(stop)
         head, data = file.read(4), file.read(max(0, min(size - stop - 4, PAGE_BYTES_MAX)))
     if not any(data):
-        return False  # a power cut may leave zeros
+        return False  # Power loss can leave trailing zeros.
     page = decompressobj()
     try:
         page.decompress(data, PAGE_BYTES_MAX)
@@ -159,32 +161,35 @@ def is_damaged(path: Path) -> bool:
 
 
 class LogFile:
-    """A file to which passages are appended.
-
-    Raises:
-        OSError: here and in all methods: the disk failed.
-    """
+    """Appender for an archive log file. Its methods raise OSError if the disk fails."""
 
     def __init__(self, path: Path, log: str, slot: Slot) -> None:
         self.path = path
         self.log = log
-        """In which log it goes on …"""
+        """ID of the log from which to fetch the next segment."""
         self.slot = slot
-        """… behind this slot."""
+        """The slot after which the next segment starts."""
         self.begun_ms = 0
-        """When its first passage was written."""
+        """Archive time of the first segment, or 0 if there is none."""
         self.seen_ms = 0
-        """Nothing more was known then."""
+        """Time at which the latest segment was received."""
         self._written_ms = 0
-        self._nothing: Page | None = None  # the newest answer, if it is not worth a write
+        self._nothing: Page | None = None  # The latest empty segment, if it has not been written.
 
     def add(self, date_ms: int, sealed: bytes) -> bool:
-        """Take a passage that follows the last one, and say whether that is all there is.
+        """Append the next segment.
 
-        Commands are durable when this returns. That there were none is written down now and then, and by `close`.
+        Commands are durable when this returns. Empty segments are written only periodically and by `close`.
+
+        Args:
+            wall_time_ms: The current time in Unix milliseconds.
+            encoded: The output of `encode_segment`.
+
+        Returns:
+            Whether the archive has caught up with the node.
 
         Raises:
-            PassageError: it is damaged.
+            SegmentError: The segment is corrupt.
         """
         passage, page = open_passage(sealed), Page(date_ms, sealed)
         self.seen_ms = date_ms
@@ -196,12 +201,12 @@ class LogFile:
         return passage.is_all
 
     def close(self) -> None:
-        """Nothing follows."""
+        """Write the pending empty segment, if there is one."""
         if self._nothing is not None:
             self._append(self._nothing)
 
     def _append(self, page: Page) -> None:
-        self._nothing = None  # first: if a signal ends the program below, `close` must not write an older page
+        self._nothing = None  # Clear this first, so that `close` cannot append an older record after a signal.
         data = compress(_encode(page), 1)
         with open(self.path, "ab", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
             file.write(len(data).to_bytes(4, "big") + data)
@@ -214,7 +219,7 @@ class LogFile:
 
 
 def names_in(folder: Path) -> list[str]:
-    """The dates after which an archive has named files, the oldest first. Other files are other people's."""
+    """Return the timestamp names of an archive's files, oldest first. Unrelated files are ignored."""
     names = set()
     for path in folder.glob("*Z.*"):
         name = path.name.partition(".")[0]
@@ -225,16 +230,16 @@ def names_in(folder: Path) -> list[str]:
 
 
 def logs_in(folder: Path) -> list[Path]:
-    """The logs of an archive that have their backup, the oldest first."""
+    """Return the log files that have a base backup, oldest first."""
     logs = [folder / f"{name}{LOG}" for name in names_in(folder)]
     return [path for path in logs if path.exists() and path.with_suffix(BACKUP).exists()]
 
 
 def flaws_in(folder: Path, since: str = "") -> Iterator[str]:
-    """What is wrong with the files of an archive, from those with this name on.
+    """Yield a message for each missing file or corrupt or empty log, starting at the name `since`.
 
     Raises:
-        OSError: one cannot be read.
+        OSError: A file cannot be read.
     """
     for name in names_in(folder):
         backup, log = folder / f"{name}{BACKUP}", folder / f"{name}{LOG}"
@@ -249,7 +254,7 @@ def flaws_in(folder: Path, since: str = "") -> Iterator[str]:
 
 
 def newest_log(folder: Path) -> LogFile | None:
-    """The log to go on with; None: there is none, or its end is damaged."""
+    """Open the latest log for appending. Return None if there is none or it does not end cleanly."""
     for path in logs_in(folder)[-1:]:
         log, stop = None, 0
         for read in passages(path):

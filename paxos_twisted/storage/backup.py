@@ -1,9 +1,11 @@
-"""A backup: the replicated state after one slot, as a stream or in a file.
+"""The backup format: the replicated state as of one slot, in a stream or a file.
 
-    length, Head | length, piece 0 | length, piece 1 | … | length, End
+Each record has a four-byte big-endian length prefix::
 
-The pieces are those of a snapshot (see `paxos_twisted.statemachine.replicated_state`). A length has four bytes,
-big-endian. A node sends the stream as it is; `paxosctl backup` checks it and writes it down, compressed with gzip.
+    length, BackupHeader | length, chunk 0 | length, chunk 1 | … | length, BackupTrailer
+
+The chunks are those of a snapshot. A node sends the stream uncompressed; `paxosctl backup` verifies it and stores it
+with gzip.
 """
 
 import gzip
@@ -19,39 +21,39 @@ from paxos_twisted.common.types import Slot
 from paxos_twisted.statemachine.replicated_state import Picture, SnapshotError, StateDigest
 
 RECORD_BYTES_MAX: Final = 64 * 1024 * 1024
-"""A longer record is none of ours."""
+"""Upper bound on the size of a valid record."""
 
 
 class BackupError(Exception):
-    """This is no backup, or it is damaged. The text is a sentence for people."""
+    """A backup is invalid, corrupt or in an unsupported format. The message is suitable for end users."""
 
 
 class Head(msgspec.Struct, array_like=True, frozen=True, tag="paxos-twisted backup"):
-    """What a backup holds."""
+    """The first record of a backup, which describes its origin."""
 
     format: int
-    """See `paxos_twisted.common.format_version`."""
+    """Cluster format version."""
     version: str
-    """Of the program."""
+    """Software version of the node that produced the backup."""
     cluster: str
     engine: str
     application: str
     slot: Slot
-    """The state is the one after this slot."""
+    """The last slot included in the state."""
     date_ms: int
-    """When it was taken, since 1970, by the clock of the node."""
+    """Creation time in Unix milliseconds, by the node's clock."""
     epoch: int = 0
-    """How often the members had changed."""
+    """Number of reconfigurations before the backup."""
     log: str = ""
-    """In which log that slot is, see `paxos_twisted.replica.log_tail`."""
+    """ID of the log that `slot` refers to. See `paxos_twisted.replica.log_tail`."""
     session_expiry: int = 0
-    """With this, and …"""
+    """The cluster's session TTL, needed to replay later commands deterministically."""
     state_mib: int = 0
-    """… this, the commands behind it were applied."""
+    """The cluster's state quota, needed to replay later commands deterministically."""
 
 
 class End(msgspec.Struct, array_like=True, frozen=True, tag="end"):
-    """The last record."""
+    """The last record of a backup."""
 
     digest: str
     """The digest of the state."""
@@ -60,10 +62,10 @@ class End(msgspec.Struct, array_like=True, frozen=True, tag="end"):
 
 
 class Source(Protocol):
-    """Where bytes come from: a file, or an HTTP answer."""
+    """A readable binary stream, such as a file or an HTTP response."""
 
     def read(self, size: int, /) -> bytes:
-        """The next bytes, at most `size`; none at the end."""
+        """Read up to `size` bytes, returning empty bytes at the end of the stream."""
         ...
 
 
@@ -72,7 +74,7 @@ _decoder: "msgspec.msgpack.Decoder[Head | bytes | End]" = msgspec.msgpack.Decode
 
 
 def stream(head: Head, picture: Picture) -> Iterator[bytes]:
-    """The records of a backup, one after the other, each with its length."""
+    """Yield the length-prefixed records of a backup."""
     record: Head | bytes | None = head
     crc = 0
     while record is not None:
@@ -84,15 +86,17 @@ def stream(head: Head, picture: Picture) -> Iterator[bytes]:
 
 
 class Backup:
-    """A backup that is being read. Iterate over its pieces: whoever has seen the last one knows that all are right.
+    """Streaming reader that iterates over a backup's chunks.
+
+    The checksums are verified at the end, so the chunks can be trusted only once iteration has completed.
 
     Raises:
-        BackupError: it is none, or (also while pieces are read) it is damaged.
+        BackupError: The backup is invalid or corrupt. This can also be raised during iteration.
     """
 
     def __init__(self, source: Source) -> None:
         self._source = source
-        self._crc = self._crc_before = 0  # of all that was read, with and without the last record
+        self._crc = self._crc_before = 0  # Running CRC with and without the latest record.
         head = self._next()
         if not isinstance(head, Head):
             raise BackupError("this is no backup")
@@ -100,7 +104,7 @@ class Backup:
             raise BackupError(f"this backup {problem}")
         self.head = head
         self.digest = ""
-        """The digest of the state, once all pieces were read."""
+        """The digest of the state, set when iteration completes."""
 
     def __iter__(self) -> Iterator[bytes]:
         digest = StateDigest(self.head.slot)
@@ -130,7 +134,7 @@ class Backup:
         while len(data) < size:
             try:
                 more = self._source.read(size - len(data))
-            except EOFError:  # so says gzip
+            except EOFError:  # Raised by gzip for a truncated file.
                 more = b""
             except (gzip.BadGzipFile, ZlibError) as damage:
                 raise BackupError(f"this is no backup, or it is damaged: {damage}") from damage

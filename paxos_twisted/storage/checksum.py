@@ -1,8 +1,8 @@
-"""Sealed rows: bytes that show when they have rotted, or lie in the wrong place, node or data directory.
+"""Checksummed row encoding, which detects corruption and misplaced rows. [rule 51]
 
-A sealed row is msgpack followed by four bytes, big-endian: the CRC-32 of (cluster, node, identity, kind of row) and the
-msgpack. The first part of that sum is computed once, so sealing costs one encoding and one pass over the bytes.
-[rule 51]
+A row is a msgpack body followed by a big-endian CRC-32. The CRC is seeded with the cluster, node, storage ID and row
+type, so a row of another type or data directory fails verification. The seeds are precomputed, which leaves one pass
+over the body per row.
 """
 
 from collections.abc import Mapping
@@ -25,38 +25,42 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class Last(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """How far the log goes: written together with the rows."""
+    """The extent of the log, written atomically with its rows."""
 
     seq: int = 0
-    """Number of the last record; records are numbered from 1. 0: none was written yet."""
+    """Sequence number of the last record, counting from 1, or 0 if none has been written."""
     header: Header = Header()
-    """A copy of the last record's header. Every other record's header is copied in the row behind it."""
+    """A copy of the last record's header. Every other header is copied into the following row."""
     count: int = 0
-    """Records that have not been truncated: they are `seq - count + 1` … `seq`."""
+    """Number of retained records, which range from `seq - count + 1` to `seq`."""
     snapshot: Slot = NO_SLOT
     """Slot of the durable snapshot. No slot above it has been truncated."""
     date_ms: int = 0
-    """When the last command was stored, since 1970, by the clock of the node; 0: none was. A rescue tells it."""
+    """Unix milliseconds at which a command was last stored, or 0 if none was. Forced recovery displays it."""
 
     @property
     def first(self) -> int:
-        """Number of the oldest record that is kept (`seq + 1` when none is)."""
+        """The sequence number of the oldest retained record, or `seq + 1` if there is none."""
         return self.seq - self.count + 1
 
 
 class About(NamedTuple):
-    """Whose data directory it is. Readable without knowing it beforehand."""
+    """The identity of a data directory. Its checksum is unseeded, so it can be read first."""
 
     format: int
-    """Of everything in it, see `paxos_twisted.common.format_version`."""
+    """Cluster format version."""
     cluster: str
     node: NodeId
     identity: str
-    """Random name of the data directory, made at the first start."""
+    """Random ID generated when the data directory is initialized."""
 
 
 class Seal:
-    """Seals and opens the rows of one data directory."""
+    """Encoder and decoder for the rows of one data directory.
+
+    Each `decode_` method raises `ChecksumError` if a row is corrupt, is of another type or belongs to another data
+    directory.
+    """
 
     __slots__ = ("_bridge", "_last", "_piece", "_row", "_standing", "_taken", "_terms", "about")
 
@@ -69,15 +73,22 @@ class Seal:
         self._standing, self._bridge = crc32(b"standing", owner), crc32(b"bridge", owner)
 
     def seal(self, seq: int, previous: Header, record: LogRecord) -> bytes:
-        """Return the row of record number `seq`; `previous` is the header of record `seq` - 1."""
+        """Encode log record `seq` together with `previous`, the header of record `seq - 1`."""
         body = _encode((seq, previous, record))
         return body + crc32(body, self._row).to_bytes(4, "big")
 
     def unseal(self, row: bytes, seq: int) -> tuple[Header, LogRecord]:
-        """Return (header of the record before, record).
+        """Decode a log row.
+
+        Args:
+            row: The stored bytes.
+            seq: The expected sequence number.
+
+        Returns:
+            The previous record's header, and the record.
 
         Raises:
-            RotError: the row is not the one that was written as record number `seq` of this data directory.
+            ChecksumError: The row is corrupt or contains a different record.
         """
         number, previous, record = _open(row, self._row, _row_decoder)
         if number != seq:
@@ -85,80 +96,51 @@ class Seal:
         return previous, record
 
     def seal_last(self, last: Last) -> bytes:
-        """Return the row that says how far the log goes."""
         return _close(last, self._last)
 
     def unseal_last(self, row: bytes) -> Last:
-        """The opposite of `seal_last`.
-
-        Raises:
-            RotError: the row is not what was written.
-        """
         return _open(row, self._last, _last_decoder)
 
     def seal_taken(self, taken: SnapshotTaken) -> bytes:
-        """Return the row that says which snapshot counts."""
         return _close(taken, self._taken)
 
     def unseal_taken(self, row: bytes) -> SnapshotTaken:
-        """The opposite of `seal_taken`.
-
-        Raises:
-            RotError: the row is not what was written.
-        """
         return _open(row, self._taken, _taken_decoder)
 
     def seal_standing(self, standing: Standing) -> bytes:
-        """Return the row that says whether the node may take part."""
         return _close(standing, self._standing)
 
     def unseal_standing(self, row: bytes) -> Standing:
-        """The opposite of `seal_standing`.
-
-        Raises:
-            RotError: the row is not what was written.
-        """
         return _open(row, self._standing, _standing_decoder)
 
     def seal_bridge(self, bridge: Bridge) -> bytes:
-        """Return the row that leads from the snapshot to the beginning of the epoch."""
         return _close(bridge, self._bridge)
 
     def unseal_bridge(self, row: bytes) -> Bridge:
-        """The opposite of `seal_bridge`.
-
-        Raises:
-            RotError: the row is not what was written.
-        """
         return _open(row, self._bridge, _bridge_decoder)
 
     def seal_terms(self, terms: Mapping[str, str]) -> bytes:
-        """Return the row that says which settings the log was written with, and cannot do without."""
+        """Encode the immutable settings that the log was written with."""
         return _close(terms, self._terms)
 
     def unseal_terms(self, row: bytes) -> dict[str, str]:
-        """The opposite of `seal_terms`.
-
-        Raises:
-            RotError: the row is not what was written.
-        """
         return _open(row, self._terms, _terms_decoder)
 
     def piece_crc(self, slot: Slot, index: int, data: bytes) -> int:
-        """Return the sum that is stored beside piece `index` of the snapshot of `slot`."""
+        """Return the checksum stored with chunk `index` of the snapshot at `slot`."""
         return crc32(data, crc32(b"%d %d " % (slot, index), self._piece))
 
 
 def seal_about(about: About) -> bytes:
-    """Return the row that says whose data directory it is."""
+    """Encode the store header with an unseeded checksum."""
     return _close(about, 0)
 
 
 def unseal_about(row: bytes) -> About:
-    """The opposite of `seal_about`.
+    """Decode the store header.
 
     Raises:
-        RotError: the row is not what was written.
+        ChecksumError: The row is corrupt.
     """
     return _open(row, 0, _about_decoder)
 

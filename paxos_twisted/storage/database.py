@@ -1,4 +1,4 @@
-"""The SQLite file: its schema, its settings, and how everything in it is read at a start-up."""
+"""The SQLite schema, connection settings and the queries used during recovery."""
 
 import errno
 import sqlite3
@@ -16,12 +16,12 @@ from paxos_twisted.storage.transaction import Transaction
 FULL_ERRORS = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 WAL_PAGES = 1000
-"""Pages in the write-ahead file at which it is copied into the database. At least this size it has from the start."""
+"""Number of pages in the write-ahead log (WAL) at which a checkpoint is due."""
 
 PAGE_BYTES = 4096
 
 WAL_BYTES = (WAL_PAGES + WAL_PAGES // 4) * PAGE_BYTES
-"""The size that the write-ahead file is given."""
+"""Preallocated size of the WAL."""
 
 SCHEMA = {
     "meta": "CREATE TABLE meta (name TEXT PRIMARY KEY, row BLOB NOT NULL) WITHOUT ROWID",
@@ -30,13 +30,15 @@ SCHEMA = {
     "crc INTEGER NOT NULL, PRIMARY KEY (slot, idx))",
     "growth": "CREATE TABLE growth (data BLOB NOT NULL)",
 }
-"""Table -> its definition. `growth` is empty except while the write-ahead file is being given its size. The column
-`last` is filled in the last row of each transaction; that of the last row of all counts, and `meta` only while there is
-no row."""
+"""The definition of each table.
+
+`growth` is empty except while the WAL is being preallocated. Each transaction stores the log end marker in its last
+row. The marker in the newest row is authoritative; the one in `meta` applies only while the log is empty.
+"""
 
 INSERT_ROW = "INSERT INTO log VALUES (?, ?, ?)"
 SET_LAST = "UPDATE log SET last = ? WHERE seq = ?"
-DELETE_ALL_ROWS = "DELETE FROM log"  # SQLite frees the pages without a look at the rows
+DELETE_ALL_ROWS = "DELETE FROM log"  # Lets SQLite free the pages without visiting the rows.
 DELETE_ROWS = "DELETE FROM log WHERE seq <= ?"
 INSERT_PIECE = "INSERT OR REPLACE INTO pieces VALUES (?, ?, ?, ?)"
 DELETE_PIECE = "DELETE FROM pieces WHERE slot = ? AND idx = ?"
@@ -45,10 +47,10 @@ SET_META = "INSERT OR REPLACE INTO meta VALUES (?, ?)"
 
 
 def create(path: Path, about: bytes, last: bytes) -> None:
-    """Make a new database file, durable except for its directory entry.
+    """Create a database file. The caller must sync its directory.
 
     Raises:
-        sqlite3.Error: the disk failed.
+        sqlite3.Error: The disk failed.
     """
     connection = sqlite3.connect(path, isolation_level=None)
     try:
@@ -66,10 +68,10 @@ def create(path: Path, about: bytes, last: bytes) -> None:
 
 
 def begin_with(path: Path, seal: Seal, taken: SnapshotTaken, pieces: Sequence[bytes], last_seq: int = 0) -> None:
-    """Put a snapshot into a new database file, durably.
+    """Durably store a snapshot in a newly created database.
 
     Raises:
-        sqlite3.Error: the disk failed.
+        sqlite3.Error: The disk failed.
     """
     connection = sqlite3.connect(path, isolation_level=None)
     try:
@@ -85,10 +87,10 @@ def begin_with(path: Path, seal: Seal, taken: SnapshotTaken, pieces: Sequence[by
 
 
 def note(path: Path, name: str, row: bytes) -> None:
-    """Set a row about the database as a whole, durably, while nobody uses it.
+    """Durably set a row of the `meta` table in a database that is not in use.
 
     Raises:
-        sqlite3.Error: the disk failed.
+        sqlite3.Error: The disk failed.
     """
     connection = sqlite3.connect(path, isolation_level=None)
     try:
@@ -99,11 +101,12 @@ def note(path: Path, name: str, row: bytes) -> None:
 
 
 def make_whole(path: Path) -> None:
-    """Let a database that nobody uses need its write-ahead file no more. Closing it does the same, but keeps to itself
-    that the disk was full.
+    """Checkpoint a database that is not in use, so that it no longer depends on its WAL.
+
+    Closing a connection also checkpoints, but does not report a full disk.
 
     Raises:
-        sqlite3.Error: the disk failed or is full.
+        sqlite3.Error: The disk failed or is full.
     """
     with closing(sqlite3.connect(path, isolation_level=None)) as connection:
         connection.execute("PRAGMA locking_mode = EXCLUSIVE")
@@ -112,15 +115,16 @@ def make_whole(path: Path) -> None:
 
 
 def read_who(path: Path) -> tuple[About, bytes]:
-    """Return whose database it is, and its row "standing", while nobody uses it.
+    """Return the store header and the encoded node metadata of a database that is not in use.
 
     Raises:
-        StorageCorrupt, RotError: that is not readable.
-        sqlite3.Error: the disk failed, or the file is damaged.
+        StorageCorruptError: The store header is unreadable.
+        sqlite3.Error: The disk failed, or the file is corrupt.
     """
     connection = sqlite3.connect(path, isolation_level=None)
     try:
-        connection.execute("PRAGMA locking_mode = EXCLUSIVE")  # a full disk has no room for a shared-memory file
+        # Avoids a shared-memory file, which a full disk would prevent.
+        connection.execute("PRAGMA locking_mode = EXCLUSIVE")
         _enable_durability(connection)  # Closing the connection checkpoints the write-ahead log.
         return read_about(connection, path.name), _meta(connection, "standing") or b""
     finally:
@@ -128,25 +132,26 @@ def read_who(path: Path) -> tuple[About, bytes]:
 
 
 def connect(path: Path, factory: type[sqlite3.Connection] = sqlite3.Connection) -> sqlite3.Connection:
-    """Open the database for this thread alone, with the settings that durability rests on, and check its structure.
+    """Open the database exclusively with durable settings, and check its structure.
 
-    Nothing is written: a node can start on a full disk.
+    This writes nothing, so a node can start on a full disk.
 
     Raises:
-        StorageCorrupt: it is damaged.
-        sqlite3.Error: the disk failed.
+        StorageCorruptError: The database is corrupt.
+        sqlite3.Error: The disk failed.
     """
     connection = sqlite3.connect(path, isolation_level=None, factory=factory, timeout=0)
     try:
-        connection.execute("PRAGMA locking_mode = EXCLUSIVE")  # before the first access: no shared-memory file
+        # Must precede any access, to avoid a shared-memory file.
+        connection.execute("PRAGMA locking_mode = EXCLUSIVE")
         (mode,) = connection.execute("PRAGMA journal_mode").fetchone()
         if mode != "wal":
             raise StorageCorrupt([f"{path.name} is in journal mode {mode!r} instead of 'wal': its header has rotted"])
         _check_structure(connection, path.name)
         _enable_durability(connection)
-        # Checkpoints are our own (`SqliteStore`): those of SQLite would keep a failed sync to themselves.
+        # `SqliteStore` checkpoints explicitly, because automatic checkpoints hide a failed fsync.
         connection.execute("PRAGMA wal_autocheckpoint = 0")
-        connection.execute("PRAGMA secure_delete = OFF")  # on in some builds: would overwrite what truncation deletes
+        connection.execute("PRAGMA secure_delete = OFF")  # Some builds default to overwriting deleted rows.
     except BaseException:
         connection.close()
         raise
@@ -159,7 +164,7 @@ def _enable_durability(connection: sqlite3.Connection) -> None:
 
 
 def judged(error: Exception, name: str) -> Exception:
-    """Turn SQLite's ways to say "this file is damaged" into StorageCorrupt; return other errors as they are."""
+    """Convert SQLite errors that indicate corruption to `StorageCorruptError`, and return others unchanged."""
     code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR) & 0xFF
     if code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR, sqlite3.SQLITE_READONLY):
         return StorageCorrupt([f"{name} is damaged ({error}): what the node promised or voted is unknown"])
@@ -170,7 +175,8 @@ def _check_structure(connection: sqlite3.Connection, name: str) -> None:
     tables = dict(connection.execute("SELECT name, sql FROM sqlite_master WHERE type = 'table'"))
     if tables != SCHEMA:
         raise StorageCorrupt([f"{name} does not have the tables it should have: it is damaged, or of another version"])
-    # Rot inside a row is ours to find. Rot in SQLite's own structure could make later writes destroy good rows.
+    # Checksums cover the row contents, but corruption in SQLite's own structures could make later writes destroy intact
+    # rows.
     problems = [text for (text,) in connection.execute("PRAGMA quick_check(3)")]
     if problems != ["ok"]:
         text = "; ".join(problems).replace("\n", " ")
@@ -178,10 +184,10 @@ def _check_structure(connection: sqlite3.Connection, name: str) -> None:
 
 
 def read_about(connection: sqlite3.Connection, name: str) -> About:
-    """Return whose database it is.
+    """Read the store header.
 
     Raises:
-        StorageCorrupt: that is not readable.
+        StorageCorruptError: The header is missing or corrupt.
     """
     row = _meta(connection, "about")
     if row is None:
@@ -193,7 +199,7 @@ def read_about(connection: sqlite3.Connection, name: str) -> About:
 
 
 def read_terms(connection: sqlite3.Connection, seal: Seal) -> dict[str, str] | None:
-    """Return the settings that the log was written with; None: they were not noted down yet, or have rotted."""
+    """Return the immutable settings that the log was written with, or None if they are missing or corrupt."""
     try:
         return seal.unseal_terms(_meta(connection, "terms") or b"")
     except RotError:
@@ -201,7 +207,7 @@ def read_terms(connection: sqlite3.Connection, seal: Seal) -> dict[str, str] | N
 
 
 def read_all(connection: sqlite3.Connection, seal: Seal) -> Stored:
-    """Return everything, sealed, for `paxos_twisted.storage.recovery.recover`."""
+    """Return all rows, still encoded, for `paxos_twisted.storage.recovery.recover`."""
     taken = _meta(connection, "snapshot")
     return Stored(
         rows=_rows(connection),
@@ -241,28 +247,32 @@ def _meta(connection: sqlite3.Connection, name: str) -> bytes | None:
 
 
 def _blob(value: object) -> bytes | None:
-    """`value` as it should be; rot can change the type of a value, too."""
+    """Return a BLOB or NULL column value, substituting empty bytes if corruption has changed its type."""
     return value if value is None or type(value) is bytes else b""
 
 
 def tidy(connection: sqlite3.Connection, last: Last) -> None:
-    """Delete what a recovery has judged away: rows that do not count, pieces of unfinished or replaced snapshots."""
-    rows = f"FROM log WHERE seq < {min(last.first, last.seq)} OR seq > {last.seq}"  # row `last.seq` holds `last`
+    """Delete the log rows outside the retained range and the chunks of incomplete or superseded snapshots."""
+    # The last row is kept because it holds the end marker.
+    rows = f"FROM log WHERE seq < {min(last.first, last.seq)} OR seq > {last.seq}"
     pieces = f"FROM pieces WHERE slot <> {last.snapshot}"
     for found in (rows, pieces):
-        # Usually there is nothing, and then nothing is written.
+        # Avoid a write in the usual case that there is nothing to delete.
         if connection.execute(f"SELECT EXISTS (SELECT 1 {found})").fetchone() != (0,):
             connection.execute(f"DELETE {found}")
 
 
 def piece_names(connection: sqlite3.Connection) -> list[tuple[int, int]]:
-    """Return (slot, index) of all pieces."""
+    """Return the `(slot, index)` of every stored chunk."""
     return connection.execute("SELECT slot, idx FROM pieces").fetchall()
 
 
 def grow_wal(connection: sqlite3.Connection, path: Path) -> None:
-    """Give the write-ahead file its full size now. Later commits then overwrite it in place, which makes their sync
-    almost twice as fast: the file system has no new length to write down."""
+    """Grow the WAL to its full size.
+
+    Later commits then overwrite it in place. This nearly halves the fsync time, because the file length does not
+    change.
+    """
     checkpoint(connection)
     if not path.exists() or path.stat().st_size < WAL_PAGES * PAGE_BYTES:
         connection.execute("INSERT INTO growth VALUES (zeroblob(?))", (WAL_BYTES,))
@@ -271,13 +281,13 @@ def grow_wal(connection: sqlite3.Connection, path: Path) -> None:
 
 
 def checkpoint(connection: sqlite3.Connection) -> int:
-    """Copy the write-ahead file into the database and sync that; the next commit begins the file anew.
+    """Copy the WAL into the database and sync it. The next commit restarts the WAL.
 
     Returns:
-        The pages that were in the file.
+        The number of pages that were in the WAL.
 
     Raises:
-        sqlite3.Error: the disk failed or is full. Nothing is lost by that.
+        sqlite3.Error: The disk failed or is full. No data is lost.
     """
     busy, pages, copied = connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
     assert not busy and pages == copied, f"checkpoint: busy {busy}, {copied} of {pages} pages"
@@ -285,6 +295,6 @@ def checkpoint(connection: sqlite3.Connection) -> int:
 
 
 def pages_of(transaction: Transaction) -> int:
-    """Roughly how many pages a commit adds to the write-ahead file."""
+    """Estimate the number of pages that a transaction adds to the WAL."""
     deleted = 8 if transaction.delete_rows else 0
     return 3 + transaction.size // 4000 + len(transaction.pieces) + 2 * len(transaction.delete_pieces) + deleted

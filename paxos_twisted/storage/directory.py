@@ -1,4 +1,4 @@
-"""A node's data directory: its files, its lock, and its first start."""
+"""Initialization, locking and space management of a node's data directory."""
 
 import fcntl
 import os
@@ -29,16 +29,16 @@ BALLAST = "ballast"
 
 
 class FirstState(NamedTuple):
-    """What a new cluster has from the beginning, when it is made from a backup."""
+    """The snapshot from which a restored cluster or a new epoch starts."""
 
     taken: SnapshotTaken
     pieces: Sequence[bytes]
     format: int = NEWEST
-    """See `paxos_twisted.common.format_version`."""
+    """Cluster format version."""
 
 
 def first_state(state: ReplicatedState) -> FirstState:
-    """The state as it is now, for another log to begin with."""
+    """Serialize `state` as the starting point of a new log."""
     pieces = list(pieces_of(state))
     return FirstState(
         SnapshotTaken(state.applied, len(pieces), digest_of(state.applied, pieces)), pieces, state.application.format
@@ -46,8 +46,7 @@ def first_state(state: ReplicatedState) -> FirstState:
 
 
 def contents(path: Path) -> list[str]:
-    """The names in a data directory, if there is one; but for those that say nothing of a node: what each new file
-    system has, and the lock."""
+    """List a data directory, ignoring the lock file and lost+found. A missing directory counts as empty."""
     return sorted({entry.name for entry in path.iterdir()} - {"lost+found", LOCK}) if path.is_dir() else []
 
 
@@ -61,20 +60,29 @@ def _check_empty(path: Path) -> None:
 
 
 def create(path: Path, cluster: str, node: NodeId, first: FirstState | None = None) -> str:
-    """Make the data directory of a node that has never run before, and return its new random identity.
+    """Durably initialize the data directory of a new node.
 
-    It is durable when this returns. A crash in between leaves a directory that can neither be started nor created
-    again: a person has to empty it.
+    A crash partway through leaves a directory that the operator must empty before it can be used.
+
+    Args:
+        path: The directory, which is created if necessary.
+        cluster: The cluster name.
+        node: The node's ID.
+        initial_state: The state restored from a backup, or None to start empty.
+
+    Returns:
+        The new random storage ID.
 
     Raises:
-        StoreNotEmpty: there is something in the directory.
-        OSError, sqlite3.Error: the disk failed.
+        StoreNotEmptyError: The directory is not empty.
+        OSError: The disk failed.
+        sqlite3.Error: The database could not be written.
     """
     path.mkdir(mode=0o700, parents=True, exist_ok=True)
     _check_empty(path)
     lock = Lock(path)
     try:
-        _check_empty(path)  # another process may have been quicker
+        _check_empty(path)  # Another process may have initialized it before the lock was acquired.
         identity = secrets.token_hex(16) + (f"+{first.taken.digest}" if first is not None else "")
         seal = Seal(cluster, node, identity, NEWEST if first is None else first.format)
         unfinished = path / f"{DATABASE}.new"
@@ -92,14 +100,18 @@ def create(path: Path, cluster: str, node: NodeId, first: FirstState | None = No
 
 
 def begin(directories: Mapping[NodeId, tuple[Path, str]], cluster: str) -> None:
-    """Let a cluster begin whose data directories (with their identities) were all made just now, by one hand: then no
-    node has to wait until all others are there. [rule 53]
+    """Bootstrap a cluster offline, so that its nodes need not all be up for the first start. [rule 53]
+
+    Args:
+        directories: The path and storage ID of each node's newly created data directory.
+        cluster: The cluster name.
 
     Raises:
-        OSError, sqlite3.Error: the disk failed.
+        OSError: The disk failed.
+        sqlite3.Error: A database could not be written.
     """
     founders = tuple((node, identity) for node, (_, identity) in sorted(directories.items()))
-    for is_member in (False, True):  # it has begun when all have noted down with whom
+    for is_member in (False, True):  # All nodes must record the initial members before any becomes one.
         for node, (path, identity) in directories.items():
             file = path / DATABASE
             standing = Standing(founders=founders, is_member=is_member, place=place_of(file))
@@ -109,26 +121,34 @@ def begin(directories: Mapping[NodeId, tuple[Path, str]], cluster: str) -> None:
 def enter_epoch(
     path: Path, cluster: str, node: NodeId, identity: str, standing: Standing, first: FirstState, last_seq: int = 0
 ) -> None:
-    """Replace the log in a data directory that nobody uses by that of another epoch, which begins with a state. All at
-    once: a crash leaves the one or the other. Records are numbered on behind `last_seq`: peers remember how far this
-    node was. [docs/engines.md, "How members change"]
+    """Atomically replace the database of an unused data directory with one for a new epoch.
+
+    Args:
+        path: The data directory.
+        cluster: The cluster name.
+        node: The node's ID.
+        storage_id: The directory's storage ID.
+        metadata: The node metadata for the new epoch.
+        initial_state: The state at the start of the epoch.
+        last_seq: The sequence number to continue from, since peers track this node's log progress.
 
     Raises:
-        StoreLocked: another process uses it.
-        OSError, sqlite3.Error: the disk failed.
+        StoreLockedError: Another process is using the directory.
+        OSError: The disk failed.
+        sqlite3.Error: A database could not be written.
     """
     lock = Lock(path)
     try:
         seal = Seal(cluster, node, identity, first.format)
         _tidy(path)
-        (path / BALLAST).unlink(missing_ok=True)  # its space may be needed now; the store takes it again
+        (path / BALLAST).unlink(missing_ok=True)  # Its space may be needed now. The store recreates it.
         unfinished = path / f"{DATABASE}.new"
         database.create(unfinished, seal_about(seal.about), seal.seal_last(Last()))
         database.begin_with(unfinished, seal, first.taken, first.pieces, last_seq)
         placed = msgspec.structs.replace(standing, place=standing.place or place_of(unfinished))
         database.note(unfinished, "standing", seal.seal_standing(placed))
         database.make_whole(unfinished)
-        # The new log must not find the old write-ahead file. After a crash the old log must not miss it.
+        # The new database must not see the old WAL, and the old database must not need it after a crash.
         database.make_whole(path / DATABASE)
         (path / WAL).unlink(missing_ok=True)
         sync_directory(path)
@@ -141,19 +161,21 @@ def enter_epoch(
 
 
 def _tidy(path: Path) -> None:
-    """Remove a new log that was not finished."""
+    """Remove the files of a partially created database."""
     for left in path.glob(f"{DATABASE}.new*"):
         left.unlink()
 
 
 def standing_of(path: Path) -> Standing:
-    """What a data directory that nobody uses says of its node."""
+    """Read the node metadata of a data directory that is not in use."""
     return told_by(path)[1]
 
 
 def told_by(path: Path) -> tuple[int, Standing]:
-    """The format of a data directory that nobody uses, and what it says of its node. Of a damaged one, or none,
-    nothing: its store will tell what is wrong."""
+    """Read the format version and node metadata of a data directory that is not in use.
+
+    Defaults are returned for a missing or corrupt directory. The error is reported when the store is opened.
+    """
     try:
         if (path / DATABASE).exists():
             about, standing = database.read_who(path / DATABASE)
@@ -164,14 +186,14 @@ def told_by(path: Path) -> tuple[int, Standing]:
 
 
 class Lock:
-    """Keeps other processes out of a data directory until `release`, or until this process ends."""
+    """An exclusive lock on a data directory, held until `release` or process exit."""
 
     def __init__(self, path: Path) -> None:
-        """Take the lock.
+        """Acquire the lock without blocking.
 
         Raises:
-            StoreLocked: another process has it.
-            OSError: the lock file cannot be made.
+            StoreLockedError: Another process holds the lock.
+            OSError: The lock file cannot be created.
         """
         self._fd = os.open(path / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
@@ -180,16 +202,15 @@ class Lock:
             owner = _read_owner(self._fd)
             os.close(self._fd)
             raise StoreLocked(f"{path} is in use by process {owner}") from None
-        with suppress(OSError):  # the number is only for messages, and the disk may be full
+        with suppress(OSError):  # The PID is only informational, and the disk may be full.
             os.ftruncate(self._fd, os.pwrite(self._fd, b"%d\n" % os.getpid(), 0))
 
     def release(self) -> None:
-        """Let others in."""
         os.close(self._fd)
 
 
 def owner_of(path: Path) -> str | None:
-    """Return the process id that uses a data directory, or None. Takes no lock."""
+    """Return the PID of the process that holds a data directory's lock, or None if it is unlocked."""
     try:
         fd = os.open(path / LOCK, os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError:
@@ -205,23 +226,23 @@ def owner_of(path: Path) -> str | None:
 
 
 def free_bytes_at(path: Path) -> int:
-    """Bytes that an unprivileged node may still write to its data directory. Its ballast counts as free."""
+    """Return the disk space available to an unprivileged process, counting the ballast as free."""
     space = os.statvfs(path)
     return space.f_bavail * space.f_frsize + size_of(path / BALLAST)
 
 
 def take_ballast(path: Path) -> None:
-    """Hold BALLAST_BYTES of the disk, so that no other program can take them. A node also runs without."""
+    """Reserve `BALLAST_BYTES` of disk space in the ballast file, on a best-effort basis."""
     if size_of(path / BALLAST) < BALLAST_BYTES:
         with suppress(OSError), (path / BALLAST).open("ab") as file:
             preallocate(file.fileno(), BALLAST_BYTES)
 
 
 def shed_ballast(path: Path) -> bool:
-    """Give one step of the ballast back to the disk. False: none is left, or the disk refuses.
+    """Release one step of the ballast, and return whether the file shrank.
 
-    A write-ahead file that is too short gets its whole size at once. It would grow by a page at a time, and another
-    program would take the rest of each step. SQLite reads no further than to the zeros.
+    An undersized WAL is extended to its full size at the same time. Otherwise it would grow page by page while another
+    process took the rest of each step. SQLite ignores the trailing zeros.
     """
     size, missing = size_of(path / BALLAST), max(database.WAL_BYTES - size_of(path / WAL), 0)
     with suppress(OSError), (path / WAL).open("r+b") as wal:
@@ -231,7 +252,7 @@ def shed_ballast(path: Path) -> bool:
 
 
 def size_of(path: Path) -> int:
-    """Bytes of a file; 0 when there is none."""
+    """Return the size of a file in bytes, or 0 if it does not exist."""
     try:
         return path.stat().st_size
     except FileNotFoundError:
@@ -239,9 +260,9 @@ def size_of(path: Path) -> int:
 
 
 def place_of(path: Path) -> str:
-    """Name a file so that no copy of it has the same name, whatever it is called and wherever it is mounted.
+    """Return an ID that distinguishes a file from its copies and survives renames and remounts.
 
-    Where the file system does not count how often it uses a number again, a copy may by chance look like the original.
+    On a file system without inode generations, a copy that reuses the inode has the same ID.
     """
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
@@ -262,7 +283,7 @@ def sync_directory(path: Path) -> None:
 
 
 def is_full(error: BaseException) -> bool:
-    """Whether an error only says that there is no space: everything before it is as it was, and it may be repeated."""
+    """Return whether `error` only indicates a lack of space, so that the operation can safely be retried."""
     if isinstance(error, sqlite3.Error):
         return getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL
     return isinstance(error, OSError) and error.errno in database.FULL_ERRORS

@@ -1,7 +1,7 @@
-"""`python -m paxos_twisted.storage.dump DIR`: show what a data directory holds, and what a start-up would say of it.
+"""Offline inspection of a data directory: `python -m paxos_twisted.storage.dump DIR`.
 
-Changes nothing: it works on a copy in a temporary directory. The node must be stopped.
-Exit code: 0 all is well, 1 there are findings, 2 the node could not start with it.
+The node must be stopped. The tool works on a temporary copy and modifies nothing. It exits with 0 if the directory is
+healthy, 1 if it has recoverable problems, and 2 if the node could not start from it.
 """
 
 import argparse
@@ -37,7 +37,7 @@ from paxos_twisted.storage.verify import examine, open_log
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Print to standard output and return the exit code."""
+    """Print the contents of a data directory and return the exit code."""
     parser = argparse.ArgumentParser(
         prog="python -m paxos_twisted.storage.dump", description="Show what the data directory of a stopped node holds."
     )

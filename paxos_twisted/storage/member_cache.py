@@ -1,6 +1,7 @@
-"""What a node notes about the members, in small files beside its log. No rule of safety depends on these files.
+"""Best-effort caches of membership information, stored as JSON files in the data directory.
 
-A file that cannot be read counts as empty. The node then needs a configuration that lists its peers.
+Safety does not depend on these files. An unreadable file is treated as empty, in which case the configuration must list
+the node's peers.
 """
 
 import time
@@ -22,62 +23,65 @@ FOUNDERS: Final = "founders.json"
 
 
 class Since:
-    """Since when each member is one, as far as this node has seen it. Reads the file when it is made."""
+    """The time at which this node first saw each current member, loaded from disk on construction."""
 
     def __init__(self, folder: Path) -> None:
         self.dates_ms: dict[str, int] = {}
-        """Since 1970, by the identity of a data directory. Replaced as a whole, so any thread may read it."""
+        """Unix milliseconds by storage ID. The dictionary is replaced atomically, so any thread may read it."""
         self._file = folder / SINCE
         with suppress(OSError, ValueError):
             self.dates_ms = msgspec.json.decode(self._file.read_bytes(), type=dict[str, int])
 
     def note(self, identities: Iterable[str]) -> bool:
-        """These are the members now. Whether that is news, which should be saved."""
+        """Set the current members, and return whether they changed and should be saved."""
         before, now_ms = self.dates_ms, time.time_ns() // 1_000_000
         self.dates_ms = {identity: before.get(identity, now_ms) for identity in identities}
         return self.dates_ms != before
 
     def save(self) -> None:
-        """Write the file. It blocks."""
+        """Write the cache file, blocking on disk I/O."""
         _save(self._file, self.dates_ms)
 
 
 class Later:
-    """The newest members of which a node has heard since it has left. Reads the file when it is made."""
+    """The latest membership that a removed node has learned of, loaded from disk on construction."""
 
     def __init__(self, folder: Path) -> None:
         self._file = folder / LATER
-        self._heard = Standing()  # replaced as a whole, so any thread may read it
+        self._heard = Standing()  # Replaced atomically, so any thread may read it.
         with suppress(OSError, ValueError):
             heard = msgspec.json.decode(self._file.read_bytes(), type=Standing)
             _check(heard.seats)
             self._heard = heard
 
     def seats(self, own: Standing) -> tuple[Seat, ...]:
-        """Empty, unless they come after those that the log names."""
+        """Return the cached members if they are from a later epoch than `metadata`, and otherwise none."""
         heard = self._heard
         return heard.seats if heard.rescue == own.rescue and heard.epoch > own.epoch else ()
 
     def note(self, epoch: int, rescue: str, seats: tuple[Seat, ...]) -> bool:
-        """Others say that these are the members. Whether that is news, which should be saved."""
+        """Record a membership reported by a peer, and return whether it is new and should be saved."""
         is_news = rescue != self._heard.rescue or epoch > self._heard.epoch
         if is_news:
             self._heard = Standing(epoch=epoch, rescue=rescue, seats=seats)
         return is_news
 
     def save(self) -> None:
-        """Write the file. It blocks."""
+        """Write the cache file, blocking on disk I/O."""
         _save(self._file, self._heard)
 
 
 def note_founders(folder: Path, seats: tuple[Seat, ...]) -> None:
-    """Note where the members are until a seal names them: the next configuration may leave one out. It blocks."""
+    """Save the initial members' addresses, blocking on disk I/O.
+
+    The log has no addresses until the first reconfiguration, and an updated configuration file may omit a member.
+    """
     if seats != noted_founders(folder):
         _save(folder / FOUNDERS, seats)
 
 
 def noted_founders(folder: Path) -> tuple[Seat, ...]:
-    """What `note_founders` has written; nothing if it cannot be read."""
+    """Return the saved initial members, or an empty tuple if the file is missing or invalid."""
     with suppress(OSError, ValueError):
         seats = msgspec.json.decode((folder / FOUNDERS).read_bytes(), type=tuple[Seat, ...])
         _check(seats)
@@ -86,7 +90,7 @@ def noted_founders(folder: Path) -> tuple[Seat, ...]:
 
 
 def _check(seats: Iterable[Seat]) -> None:
-    """Raises ValueError if an address has rotted."""
+    """Raise ValueError if a member has a malformed address."""
     for seat in seats:
         parse_address(seat.address)
         parse_address(seat.http or seat.address)
@@ -98,5 +102,5 @@ def _save(file: Path, value: object) -> None:
         with unfinished.open("wb") as out:
             out.write(msgspec.json.encode(value))
             out.flush()
-            sync_file(out.fileno())  # else a loss of power may leave an empty file in place of the old one
+            sync_file(out.fileno())  # Otherwise power loss could replace the old file with an empty one.
         unfinished.replace(file)

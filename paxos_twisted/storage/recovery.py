@@ -1,15 +1,18 @@
-"""What a start-up makes of the rows it finds. Pure: SQLite and the simulator's disk both use it.
+"""Crash and corruption recovery, free of I/O so that the SQLite store and the simulator can share it.
 
-The rule: never forget a promise or a vote, never invent one. [Protocol-Aware Recovery, FAST 2018; rules 51 to 53]
+Recovery must never lose or invent a promise or a vote. [Protocol-Aware Recovery, FAST 2018; rules 51 to 53] Each
+record's header is therefore stored twice::
 
-    rows           …  [16 | header of 15 | record]   [17 | header of 16 | record]
-    last           [seq 17 | header of 17 | count | slot of the snapshot]
+    rows          …  [16 | header of 15 | record]   [17 | header of 16 | record]
+    end marker    [seq 17 | header of 17 | count | snapshot slot]
 
-1. A row above `last.seq` is a torn write that nobody was told of: it is cut. (Where rows and `last` are written in one
-   transaction this cannot happen, and is corruption.)
-2. A row at or below `last.seq` that is missing or rotten was acknowledged. The copy of its header says of which slots
-   it spoke: the node keeps silent about them until it is healed. The header also preserves a promised round.
-3. If the copy is gone as well, or `last` is, it cannot be told what the node has promised: it must not start.
+The cases are:
+
+- A row after the end marker is an unacknowledged torn write, and is discarded. If rows and the marker are written in
+  one transaction, this cannot happen and indicates corruption.
+- A missing or corrupt row up to the end marker may have been acknowledged. The copy of its header preserves the
+  promised round and identifies its slots. The node abstains from those slots until they are repaired.
+- If that copy or the end marker is lost, the node's promises are unknown and it must not start.
 """
 
 from collections.abc import Iterable
@@ -28,7 +31,7 @@ from paxos_twisted.storage.truncation import Prefix
 
 
 class StoredPiece(msgspec.Struct, frozen=True, gc=False):
-    """One piece of a snapshot, as read."""
+    """A snapshot chunk as read from disk, not yet verified."""
 
     slot: Slot
     index: int
@@ -37,66 +40,71 @@ class StoredPiece(msgspec.Struct, frozen=True, gc=False):
 
 
 class Stored(NamedTuple):
-    """What was read from a disk, sealed. `last` and `taken` must be written together: both old or both new."""
+    """The encoded contents of a store. `end_marker` and `snapshot` must have been written atomically."""
 
     rows: Iterable[tuple[int, bytes]]
-    """(number, row), sorted by number. Rows that could not be read are left out."""
+    """The `(sequence number, row)` pairs in ascending order, omitting rows that could not be read."""
     last: bytes | None
     taken: bytes | None
     pieces: Iterable[StoredPiece]
-    """All pieces, or at least those of the snapshot that `taken` names."""
+    """Stored chunks, including at least those that belong to `snapshot`."""
     is_atomic: bool = False
-    """Rows and `last` were written in one transaction, so no row can be torn."""
+    """Whether rows and the end marker are written in one transaction, which rules out torn writes."""
     standing: bytes | None = None
-    """None: nothing was noted yet."""
+    """The encoded node metadata, or None if it was never written."""
     bridge: bytes | None = None
 
 
 class Recovered(msgspec.Struct, frozen=True, kw_only=True):
-    """What a node knows after a start-up."""
+    """The verified contents of a store after recovery."""
 
     identity: str
-    """Random name of the data directory, made at the first start."""
+    """Random ID generated when the data directory was initialized."""
     last_seq: int
-    """Number of the last record; it never goes down while the data directory is the same."""
+    """Sequence number of the last record. It never decreases for a given data directory."""
     records: list[LogRecord]
     """All readable records, oldest first."""
     lost: list[Header]
-    """Headers of the unreadable ones, oldest first. The node has promised `rnd` of each, and must keep silent about
-    their slots until the decided values are known (from a peer, or a snapshot past them)."""
+    """Headers of the unreadable records, oldest first.
+
+    The node has promised each header's `rnd`. It must abstain from their slots until it learns the decided values from
+    a peer or a later snapshot.
+    """
     snapshot: SnapshotTaken | None
-    """The durable snapshot, whole and checked; None: none was taken, or it is lost."""
+    """The verified durable snapshot, or None if there is none or it is corrupt."""
     pieces: list[bytes]
-    """The pieces of `snapshot`."""
+    """The chunks of `snapshot`."""
     snapshot_lost: Slot | None
-    """The log may lack slots up to this one, and the snapshot that covered them is unreadable: the node needs a
-    snapshot of this slot or a later one from a peer before it can serve."""
+    """The slot covered by an unreadable snapshot, or None if no snapshot was lost.
+
+    The log may be compacted up to this slot, so the node cannot serve until a peer sends a snapshot that includes it.
+    """
     findings: list[str]
-    """What was wrong and what it means, one sentence each. Empty when all is well."""
+    """A human-readable message for each problem found."""
     standing: Standing
-    """Whether the node may take part, and what it knows of the others."""
+    """The node's join state and its records of its peers."""
     prefix: Prefix
-    """For the storage itself: what a later truncation may delete."""
+    """Index of the log rows for later compaction. Internal to the store."""
     last: Last
-    """For the storage itself."""
+    """The extent of the log. Internal to the store."""
     bridge: Bridge | None = None
-    """`snapshot` is one of the epoch before, and this leads from there to the beginning of the log."""
+    """If `snapshot` is from the previous epoch, the commands that lead from it to the start of this log."""
 
     @property
     def floor(self) -> Slot:
-        """The log may lack the slots up to this one."""
+        """The highest slot that may be absent from the log."""
         return max(self.last.snapshot, self.standing.begins)
 
     @property
     def newest(self) -> SnapshotTaken | None:
-        """The snapshot, if it is one of this epoch."""
+        """The snapshot if it belongs to the current epoch, and otherwise None."""
         return self.snapshot if self.bridge is None else None
 
     def fill(self, state: ReplicatedState) -> None:
-        """Let a state be the one behind which the records go on.
+        """Load the snapshot and any epoch transition into `state`, so that `records` can be replayed on it.
 
         Raises:
-            SnapshotError: the snapshot does not decode, though its digest is right: it is of another version.
+            SnapshotError: The snapshot is intact but cannot be decoded by this version.
         """
         if self.bridge is not None and self.bridge.formats is not None:
             state.application.format, _ = self.bridge.formats
@@ -113,7 +121,7 @@ class Recovered(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def bridged(identity: str, last_seq: int, standing: Standing) -> Recovered:
-    """What a node knows that has just written a bridge, beside the state that it has."""
+    """Build the recovery result for a node that has just switched epochs and kept its state in memory."""
     return Recovered(
         identity=identity,
         last_seq=last_seq,
@@ -130,10 +138,18 @@ def bridged(identity: str, last_seq: int, standing: Standing) -> Recovered:
 
 
 def recover(stored: Stored, seal: Seal, limits: Limits = LIMITS) -> Recovered:
-    """Judge what was read from a disk.
+    """Verify and decode the contents of a store.
+
+    Args:
+        stored: The rows as read from disk.
+        codec: The data directory's codec.
+        limits: Resource limits.
+
+    Returns:
+        The usable records and snapshot, and a description of anything that was lost.
 
     Raises:
-        StorageCorrupt: it cannot be told what the node has promised and voted.
+        StorageCorruptError: The node's promises and votes cannot be determined.
     """
     if stored.last is None:
         raise StorageCorrupt(["the row that names the last record is missing; whether records are missing is unknown"])
@@ -177,7 +193,7 @@ def recover(stored: Stored, seal: Seal, limits: Limits = LIMITS) -> Recovered:
 
 
 class _Log:
-    """Walks over the rows once, oldest first."""
+    """Single-pass verifier of log rows, in ascending order."""
 
     def __init__(self, last: Last, seal: Seal, covered: Slot, limits: Limits) -> None:
         self.last = last
@@ -188,15 +204,15 @@ class _Log:
         self.findings: list[str] = []
         self.fatal: list[str] = []
         self.prefix = Prefix(last.first, limits.truncate_rows)
-        # Every record below `_next` was looked at. `_open` is the unreadable one just before `_next`, whose header is
-        # known once the row behind it is read; `_headers` is what the copy of a readable one there may say.
+        # All records below `_next_seq` have been scanned. If the last one was unreadable, `_pending_error` holds the
+        # reason until the next row supplies its header. Otherwise `_expected_headers` lists the valid copies.
         self._next = last.first
         self._open: str | None = None
         self._headers: tuple[Header, ...] = ()
-        self._gone: list[int] = []  # unreadable records whose header is unreadable, too: one stretch of them
+        self._gone: list[int] = []  # Consecutive unreadable records whose header copies are also lost.
 
     def read(self, rows: Iterable[tuple[int, bytes]], is_atomic: bool, *, may_have_old: bool) -> None:
-        """Read all rows, up to `last` whatever comes. `may_have_old`: those of an epoch before are no finding."""
+        """Scan all rows. If `allow_stale_rows`, rows left over from a previous epoch are not reported."""
         below, above = [], []
         for seq, row in rows:
             if seq < self.last.first:
@@ -236,7 +252,7 @@ class _Log:
         header = record.header
         self.records.append(record)
         self.prefix.append(self._next, header, size)
-        # Early builds of 0.2.0 wrote no epoch into the header of a view.
+        # Early builds of 0.2.0 omitted the view number from this header.
         self._headers = (header, Header()) if type(record) is Entered else (header,)
         self._next += 1
 
@@ -248,7 +264,7 @@ class _Log:
         self._next += 1
 
     def _know_previous(self, header: Header, where: str) -> None:
-        """A copy of the header of record `_next` - 1 was read."""
+        """Use the header copy found in `source` to verify or identify the previous record."""
         seq = self._next - 1
         if self._gone:
             copies = "the copy of its header" if len(self._gone) == 1 else "the copies of their headers"
@@ -274,7 +290,7 @@ class _Log:
 def _read_snapshot(
     row: bytes | None, found: dict[int, StoredPiece], last: Last, seal: Seal
 ) -> tuple[SnapshotTaken | None, list[bytes], str]:
-    """Return the snapshot, its pieces, and what is wrong with it ("" when nothing is)."""
+    """Return the verified snapshot, its chunks and an error message, which is "" on success."""
     if last.snapshot == NO_SLOT:
         return None, [], ""
     name = f"the snapshot of slot {last.snapshot}"
@@ -305,7 +321,7 @@ def _read_snapshot(
 
 
 def slots_of(header: Header) -> str:
-    """Name the slots of a header: "slot 7", "slots 7 to 9"."""
+    """Format a header's slot range, such as "slot 7" or "slots 7 to 9"."""
     if header.count == 1:
         return f"slot {header.slot}"
     return f"slots {header.slot} to {header.slot + header.count - 1}"
@@ -321,7 +337,7 @@ def _meaning(header: Header, covered: Slot) -> str:
             return "It held a vote about who is primary: the node is silent about that change until it is healed"
         return "It held a promise about who is primary, which is kept all the same"
     if header.count:
-        # An EPaxos record has no round either: it holds this replica's word on an instance, decided or not.
+        # EPaxos records also have no round, whether or not their instance is committed.
         vote = f"a vote of round {header.rnd}" if header.rnd != NO_ROUND else "a decision (EPaxos: perhaps a vote)"
         if header.slot + header.count - 1 <= covered:
             return f"It held {vote} for {slots_of(header)}, which the snapshot of slot {covered} covers"

@@ -1,13 +1,15 @@
-"""The log of a node: one SQLite database, one thread, one transaction for everything that has gathered.
+"""The durable log: a SQLite database with a dedicated writer thread and group commit.
+
+Writes flow as follows::
 
     reactor thread                              writer thread
     submit(7, …) ─┐
     submit(8, …) ─┤
-    hand_over()  ─┴─> queue ──> takes 7, 8 ──> BEGIN … COMMIT (synced)
+    flush()      ─┴─> queue ──> takes 7, 8 ──> BEGIN … COMMIT (fsync)
     on_durable(8) <─────────── call_from_thread ────────┘
 
-While one commit runs the next one gathers, so commits grow with load by themselves and an idle store adds no delay.
-The thread never touches anything of the reactor's, and the reactor never calls SQLite.
+Writes that arrive during a commit form the next one, so batches grow with load and an idle store adds no delay. The
+writer thread never touches reactor state, and the reactor never calls SQLite.
 """
 
 import sqlite3
@@ -44,13 +46,13 @@ from paxos_twisted.storage.transaction import Planner, Transaction, Write
 from paxos_twisted.storage.verify import check_terms, examine, open_log
 
 RETRY_S = 0.25
-"""A full disk is tried again this often."""
+"""Interval between write attempts on a full disk."""
 
 CALM_S = 0.25
-"""For so long after a bridge, nothing is deleted: clients wait for the first votes."""
+"""Pause in deletions after an epoch transition, so that they do not delay the first votes."""
 
 SPACE_CHECK_S = 1.0
-"""Free space is looked at this often at most, unless much was written."""
+"""Minimum interval between free space checks, unless `COMMIT_BYTES_MAX` has been written since the last."""
 
 
 class _Read(NamedTuple):
@@ -61,7 +63,7 @@ class _Read(NamedTuple):
 
 @contextmanager
 def _unless_full() -> Iterator[None]:
-    """For what can be done later: a node can start on a full disk."""
+    """Ignore a full disk during work that can be deferred, so that the node can still start."""
     try:
         yield
     except sqlite3.Error as error:
@@ -70,13 +72,26 @@ def _unless_full() -> Iterator[None]:
 
 
 class SqliteStore:
-    """Implements the driver's `Disk`. Make it, `start` (or `open`) it once, `submit` and `hand_over`, `close` it.
+    """The SQLite implementation of the driver's `Disk` interface. [rules 49, 50, 54]
 
-    The callbacks run through `call_from_thread(function, *arguments)`, in order, one call for each commit or event:
-    `on_durable(write_no)`: all writes up to `write_no` survive a power cut from now on.
-    `on_full(is_full)`: there is no space; what was submitted waits, in order, and is tried again. Or: there is again.
-    `on_failed(error)`: the disk failed, or this program is wrong. Nothing is written any more. The node must stop.
-    [rules 49, 50, 54]
+    Call `start` or `open` once, then `submit` and `flush` as needed, and finally `close`. Callbacks are invoked in
+    order through `call_from_thread`.
+
+    Args:
+        path: The data directory.
+        cluster: The expected cluster name.
+        node: The expected node ID.
+        immutable_settings: Settings that are stored on first use and must match afterward. None skips the check.
+        call_from_thread: Schedules `function(*args)` on the caller's thread.
+        on_durable: Called after each commit with the number up to which all writes are durable.
+        on_full: Called with True when the disk fills and with False when it recovers. Meanwhile, writes stay queued in
+            order and are retried.
+        on_failed: Called after a disk failure or an internal error. Nothing more is written, and the node must stop.
+        reserve_bytes: Free space below which the disk counts as full.
+        free_bytes: Returns the free space for a directory.
+        connection_factory: The SQLite connection class, for fault injection.
+        retry_s: Interval between write attempts on a full disk.
+        space_check_s: Interval between free space checks.
     """
 
     def __init__(
@@ -96,14 +111,12 @@ class SqliteStore:
         retry_s: float = RETRY_S,
         space_check_s: float = SPACE_CHECK_S,
     ) -> None:
-        """Nothing is opened yet. `terms`: settings, by name, that the log cannot do without: noted down at the first
-        start, and the same ever after. `reserve_bytes`: with less free space the disk counts as full."""
         self.path = path
         self.metrics = StoreMetrics()
         self.durable_seq = 0
-        """Number of the last durable record; never goes down."""
+        """Sequence number of the last durable record. It never decreases."""
         self.place = ""
-        """Which file the database is, see `paxos_twisted.storage.directory.place_of`; known once it is open."""
+        """The database's file ID (see `get_file_id`), available once the store is open."""
         self.is_full = False
         self.is_failed = False
         self._cluster = cluster
@@ -124,64 +137,74 @@ class SqliteStore:
         self._thread = Thread(target=self._run, name=f"store-{node}", daemon=True)
         self._is_closed = False
         self._ended: Future[None] = Future()
-        # Two counters, each written by one thread only, so that no lock is needed.
-        self._bytes_in = self._writes_in = self._reads_in = 0  # by the caller's thread
-        self._bytes_out = self._writes_out = self._reads_out = 0  # by the writer thread
-        # Everything below belongs to the writer thread.
+        # Each counter has a single writer, so no lock is needed.
+        self._bytes_in = self._writes_in = self._reads_in = 0  # Written by the caller's thread.
+        self._bytes_out = self._writes_out = self._reads_out = 0  # Written by the writer thread.
+        # The remaining attributes are used only by the writer thread.
         self._gathered: deque[Write] = deque()
         self._is_closing = False
         self._space_checked = float("-inf")
-        self._bytes_checked = 0  # written until then
+        self._bytes_checked = 0
         self._calm_until = float("-inf")
-        self._commit_s = 0.0  # how long the last commit took
-        self._wal_pages = 0  # in the write-ahead file, as guessed
-        # A guess at which it is copied into the database. Not at all nodes at once: others can still make a majority.
+        self._commit_s = 0.0
+        self._wal_pages = 0  # Estimated.
+        # Stagger the nodes' checkpoints, so that a majority is not stalled at the same time.
         self._wal_limit = database.WAL_PAGES * (1 + node % 3) / 3
         self._lock: Lock
         self._connection: sqlite3.Connection
         self._planner: Planner
 
-    # The caller's side.
+    # Methods for the caller's thread
 
     def start(self) -> "Future[Recovered]":
-        """Start the thread, which recovers first. The future, set by that thread, is what `open` returns or raises."""
+        """Start the writer thread without waiting for recovery.
+
+        Returns:
+            A future for the result or exception of `open`. It is completed on the writer thread.
+        """
         self._thread.start()
         return self._recovered
 
     def open(self) -> Recovered:
-        """Start the thread and wait until it has recovered.
+        """Start the writer thread and wait for recovery.
+
+        Returns:
+            The recovered contents of the store.
 
         Raises:
-            StoreMissing: there is no log in the data directory.
-            StoreForeign: it belongs to another cluster or node, or was written with other terms or in another format.
-            StoreLocked: another process uses it.
-            StorageCorrupt: it cannot be told what the node has promised and voted.
-            OSError, sqlite3.Error: the disk failed.
+            StoreMissingError: The data directory has no database.
+            StoreMismatchError: The cluster, node, format version or immutable settings do not match.
+            StoreLockedError: Another process is using the directory.
+            StorageCorruptError: The node's promises and votes cannot be determined.
+            OSError: The disk failed.
+            sqlite3.Error: The database could not be accessed.
         """
         return self.start().result()
 
     @property
     def room_bytes(self) -> int:
-        """Space that is left, also inside of the database, as it was a moment ago."""
+        """The most recently measured free space, including unused pages in the database."""
         return self.metrics.free_bytes + self.metrics.spare_bytes
 
     @property
     def queued_bytes(self) -> int:
-        """Bytes that were submitted and are not durable; at most `Limits.writes_queued_bytes`."""
+        """The size of the submitted writes that are not yet durable, at most `Limits.writes_queued_bytes`."""
         return self._bytes_in - self._bytes_out
 
     @property
     def queued_writes(self) -> int:
-        """Writes that were submitted and are not durable."""
+        """The number of submitted writes that are not yet durable."""
         return self._writes_in - self._writes_out
 
     def submit(self, write_no: int, records: Sequence[Record]) -> None:
-        """Write records, behind everything submitted before, once `hand_over` is called.
+        """Queue a write, which starts at the next `flush`. After a failure or `close`, this does nothing.
 
-        After a failure or `close` nothing happens.
+        Args:
+            write_no: An increasing number, which is later reported to `on_durable`.
+            records: The records to write atomically, after all earlier writes.
 
         Raises:
-            StoreOverflow: `Limits.writes_queued_bytes` would be exceeded; the caller should have stopped before.
+            StoreOverflowError: The queue would exceed `Limits.writes_queued_bytes`.
         """
         if self.is_failed or self._is_closed:
             return
@@ -195,19 +218,22 @@ class SqliteStore:
         self._submitted.append(Write(write_no, records, size))
 
     def hand_over(self) -> None:
-        """Let the thread write what was submitted.
+        """Pass the submitted writes to the writer thread.
 
-        A thread that wakes up asks for the interpreter's lock, so it had better be woken when the caller's thread has
-        nothing more to do.
+        The woken thread competes for the GIL, so it is best to call this just before the caller goes idle.
         """
         for write in self._submitted:
             self._queue.put(write)
         self._submitted.clear()
 
     def read_piece(self, slot: Slot, index: int, then: Callable[[bytes | None], None]) -> None:
-        """Read piece `index` of the durable snapshot of `slot`, and call `then` with it through `call_from_thread`.
+        """Read a chunk of the durable snapshot on the writer thread.
 
-        None: it is gone (a newer snapshot has replaced it), it has rotted, or PIECE_READS_MAX reads wait already.
+        Args:
+            slot: The last slot that the snapshot includes.
+            index: The zero-based chunk index.
+            callback: Receives the chunk. It receives None if the snapshot has been replaced, the chunk is corrupt, the
+                store has stopped or `CHUNK_READS_MAX` reads are already queued.
         """
         if self.is_failed or self._is_closed or self._reads_in - self._reads_out >= PIECE_READS_MAX:
             self._call(then, None)
@@ -216,26 +242,29 @@ class SqliteStore:
         self._queue.put(_Read(slot, index, then))
 
     def close(self, then: Callable[[], object] | None = None) -> None:
-        """Write what was submitted, close the files and call `then` through `call_from_thread`. To be called once.
+        """Commit the submitted writes and close the database. Call this only once.
 
-        What a full disk does not take at once is given up: nobody was told that it is durable. After a failure only
-        `then` is called.
+        If the disk is full, the remaining writes are dropped, which is safe because they were never reported as
+        durable.
+
+        Args:
+            callback: Called once the writer thread has finished, even after a failure.
         """
         self.hand_over()
         self._is_closed = True
         if then is not None:
             self._ended.add_done_callback(lambda _: self._call(then))
         if self._thread.ident is None:
-            self._ended.set_result(None)  # it was never started
+            self._ended.set_result(None)  # The thread was never started.
         else:
             self._queue.put(None)
 
     def join(self, timeout_s: float) -> bool:
-        """Wait until the thread has ended, for tests and command lines; whether it has."""
+        """Wait up to `timeout_s` for the writer thread to exit, and return whether it has."""
         self._thread.join(timeout_s)
         return not self._thread.is_alive()
 
-    # The writer thread.
+    # Methods for the writer thread
 
     def _run(self) -> None:
         try:
@@ -247,9 +276,9 @@ class SqliteStore:
             try:
                 self._write_all()
             except BaseException as error:
-                # Whatever it was: we do not know what is on disk. In particular after a failed sync a second one may
-                # succeed although the data is gone, so nothing is repeated. The connection stays open on purpose:
-                # closing it would write once more. The process ends soon. [rule 50]
+                # The state of the disk is now unknown. Never retry: after a failed fsync, a second one can succeed
+                # although the data is lost. The connection is deliberately left open until the process exits, because
+                # closing it would write again. [rule 50]
                 self.metrics.errors += 1
                 self.is_failed = True
                 self._call(self._on_failed, error)
@@ -274,7 +303,7 @@ class SqliteStore:
                 database.tidy(self._connection, recovered.last)
             self._measure()
             has_room = self.metrics.free_bytes > DISK_RESERVE_BYTES + 3 * database.WAL_PAGES * database.PAGE_BYTES
-            is_awaited = recovered.standing.epoch > 0 and not recovered.last.count  # an epoch begins
+            is_awaited = recovered.standing.epoch > 0 and not recovered.last.count
             if has_room and not is_awaited:
                 database.grow_wal(self._connection, path / WAL)
             self._planner = Planner(seal, recovered, database.piece_names(self._connection))
@@ -285,19 +314,19 @@ class SqliteStore:
         return recovered
 
     def _write_all(self) -> None:
-        is_open = self._until_done(lambda: None)  # a disk that is full from the start is said to be
+        is_open = self._until_done(lambda: None)  # Report a disk that is already full at startup.
         while is_open:
             while not (self._gathered or self._is_closing or self._may_tidy()):
                 try:
                     self._take(self._queue.get(timeout=max(self._space_check_s, self._retry_s)))
-                except Empty:  # with little room no write may come, so none would find that there is more again
+                except Empty:  # Low space may have stopped all writes, so poll to notice that it has been freed.
                     self._has_space(may_take=True)
             for _ in range(self._queue.qsize()):
                 self._take(self._queue.get())
             if self._is_closing and not self._gathered:
                 break
-            is_open = self._commit()  # else closed while the disk was full
-        self._connection.close()  # the last connection: SQLite copies the write-ahead file into the database
+            is_open = self._commit()  # False if the store was closed while the disk was full.
+        self._connection.close()  # Closing the last connection checkpoints the WAL.
         self._lock.release()
 
     def _may_tidy(self) -> bool:
@@ -326,7 +355,7 @@ class SqliteStore:
         return data
 
     def _commit(self) -> bool:
-        """Commit what has gathered, up to COMMIT_BYTES_MAX. False: given up, the store is closed and the disk full."""
+        """Commit pending writes up to `COMMIT_BYTES_MAX`. Return False if the store closed on a full disk."""
         gathered = self._gathered
         writes, size = [], 0
         while gathered and (not size or size + gathered[0].size <= COMMIT_BYTES_MAX):
@@ -342,13 +371,13 @@ class SqliteStore:
         self._writes_out += len(writes)
         if transaction.write_no:
             self._call(self._on_durable, transaction.write_no)
-        self._count(transaction)  # last: somebody waits for what is above
+        self._count(transaction)  # Done last, to keep it off the latency path.
         return self._wal_pages < self._wal_limit or self._until_done(self._checkpoint)
 
     def _write(self, transaction: Transaction) -> None:
         started = monotonic()
         if transaction.is_one_row:
-            # One statement is a transaction of its own. Each one more gives away the interpreter's lock and waits.
+            # Use autocommit, because each extra statement releases the GIL and must wait to reacquire it.
             self._connection.execute(database.INSERT_ROW, (*transaction.rows[0], transaction.last))
         else:
             self._write_in_steps(transaction)
@@ -386,24 +415,25 @@ class SqliteStore:
             connection.executemany(database.DELETE_PIECE, transaction.delete_pieces)
         is_told = transaction.rows and transaction.delete_rows < seq
         if not is_told and not execute(database.SET_LAST, (last, seq)).rowcount:
-            execute(database.SET_META, ("last", last))  # no record is left, or none was written yet
+            execute(database.SET_META, ("last", last))  # The log has no rows.
         execute("COMMIT")
 
     def _checkpoint(self) -> None:
         pages = database.checkpoint(self._connection)
-        # SQLite tells the true size only here: learn from it how far off the guess is for the present load.
+        # Only a checkpoint reveals the actual WAL size, so use it to calibrate the estimate.
         ratio = self._wal_pages / pages if pages else 1.0
         self._wal_limit = database.WAL_PAGES * min(max(ratio, 0.4), 2.0)
         self._wal_pages = 0
 
-    # A full disk.
+    # Disk-full handling
 
     def _until_done(self, operation: Callable[[], None]) -> bool:
-        """Do something on the disk, as often as it takes while there is no space; False: given up on closing."""
+        """Run a disk operation, retrying while the disk is full. Return False if the store closes first."""
         is_first = True
         while True:
             if self._has_space(may_take=is_first):
-                is_first = False  # else a quota, which free space does not show, would shed and take ballast for ever
+                # A disk quota does not show in free space, and would otherwise cause endless ballast churn.
+                is_first = False
                 try:
                     operation()
                 except (sqlite3.Error, OSError) as error:
@@ -426,7 +456,7 @@ class SqliteStore:
             self._pause()
 
     def _has_space(self, *, may_take: bool) -> bool:
-        """Whether to try a write. `may_take`: where there is much space, the ballast is made whole."""
+        """Return whether there is space to attempt a write, optionally replenishing the ballast."""
         now, metrics = monotonic(), self.metrics
         is_recent = now - self._space_checked < self._space_check_s
         if not self.is_full and is_recent and metrics.bytes_written - self._bytes_checked < COMMIT_BYTES_MAX:
@@ -438,7 +468,7 @@ class SqliteStore:
         return self.room_bytes >= self._reserve_bytes
 
     def _measure(self) -> None:
-        """Note down how long the files are, and how much space is left."""
+        """Sample the file sizes and the free space."""
         self.metrics.free_bytes = self._free_bytes(self.path)
         (pages,) = self._connection.execute("PRAGMA freelist_count").fetchone()
         self.metrics.spare_bytes = pages * database.PAGE_BYTES
@@ -450,7 +480,7 @@ class SqliteStore:
         self._call(self._on_full, is_full)
 
     def _pause(self) -> None:
-        """Wait, but go on reading for peers."""
+        """Wait for the retry interval while continuing to serve chunk reads."""
         until = monotonic() + self._retry_s
         with suppress(Empty):
             while not self._is_closing and (left := until - monotonic()) > 0:

@@ -1,6 +1,6 @@
-"""One commit, planned: everything that a transaction will contain, so that it can be repeated when the disk was full.
+"""Planning of commits, kept separate from their execution so that they can be retried on a full disk.
 
-Numbering, sealing and truncation are decided here; SQLite only sees the result.
+Sequence numbers, checksums and compaction are all determined here. SQLite only executes the result.
 """
 
 from collections.abc import Iterable, Sequence
@@ -21,20 +21,20 @@ from paxos_twisted.storage.checksum import Last, Seal, seal_about
 from paxos_twisted.storage.recovery import Recovered
 
 LOG_RECORDS = frozenset(get_args(LogRecord))
-"""The types of records that get a number."""
+"""Record types that are appended to the log and have a sequence number."""
 
 
 class Write(NamedTuple):
-    """What was submitted at once."""
+    """The records of one call to `submit`."""
 
     number: int
     records: Sequence[Record]
     size: int
-    """Bytes of commands and pieces, roughly."""
+    """Approximate size of the commands and chunks in bytes."""
 
 
 class Transaction:
-    """The rows of one commit, sealed."""
+    """The encoded rows and deletions of one commit."""
 
     __slots__ = (
         "about",
@@ -53,59 +53,64 @@ class Transaction:
 
     def __init__(self) -> None:
         self.write_no = 0
-        """The last write in it; 0: none, it only deletes."""
+        """Number of the last write included, or 0 if the transaction only deletes."""
         self.seq = 0
-        """Number of the last record of the log after it."""
+        """Sequence number of the last log record after the commit."""
         self.rows: list[tuple[int, bytes]] = []
         self.pieces: list[tuple[Slot, int, bytes, int]] = []
         self.taken: bytes | None = None
         self.standing: bytes | None = None
         self.bridge: bytes | None = None
-        """Empty: it is needed no more."""
+        """The encoded epoch transition record, empty bytes to clear it, or None to leave it unchanged."""
         self.about: bytes | None = None
-        """Only with a bridge: the format changes."""
+        """The new store header, if an epoch transition sets the format version."""
         self.delete_rows = 0
-        """Delete the rows up to this number; 0: none."""
+        """Sequence number up to which log rows are deleted, or 0 for none."""
         self.delete_pieces: list[tuple[Slot, int]] = []
         self.last = b""
-        """Says how far the log goes after it, see `paxos_twisted.storage.checksum.Last`."""
+        """The encoded `LogEndMarker` after the commit."""
         self.size = 0
 
     @property
     def is_one_row(self) -> bool:
-        """It adds one record to the log and does nothing else: the usual case."""
+        """Whether the transaction only appends a single record, which is the common case."""
         return len(self.rows) == 1 and not (
             self.pieces or self.taken is not None or self.standing is not None or self.delete_rows or self.delete_pieces
         )
 
 
 class Planner:
-    """Knows what the database will hold once everything planned so far is committed."""
+    """Builder of transactions, which tracks the database contents as of the last planned commit.
+
+    Args:
+        codec: The data directory's codec.
+        recovered: The result of recovery.
+        stored_chunks: The `(slot, index)` of every chunk in the database, including those of a corrupt snapshot.
+    """
 
     def __init__(self, seal: Seal, recovered: Recovered, old_pieces: Iterable[tuple[Slot, int]]) -> None:
-        """`old_pieces` are all pieces in the database, of the durable snapshot or of one that is lost."""
         self.seal = seal
         self.seq = recovered.last_seq
         self.snapshot = recovered.last.snapshot
-        # A snapshot below this slot is not kept: it adds nothing to the durable one. In place of a lost one the same
-        # slot will do, but none below: the log may have been truncated up to there.
+        # Snapshots below this slot are discarded as redundant. A lost snapshot may be replaced by one at the same slot
+        # but not by an earlier one, because the log may be compacted up to that slot.
         self._lowest = max(self.snapshot + (recovered.snapshot_lost is None), recovered.floor)
         self._begins = recovered.standing.begins
         self._header = recovered.last.header
         self._date_ms = recovered.last.date_ms
         self._prefix = recovered.prefix
-        self._pieces: dict[Slot, set[int]] = {}  # of the durable snapshot and of those in the making
+        self._pieces: dict[Slot, set[int]] = {}  # Chunk indexes of the durable and staged snapshots.
         for slot, index in old_pieces:
             self._pieces.setdefault(slot, set()).add(index)
-        self._leftovers: dict[tuple[Slot, int], None] = {}  # pieces of snapshots that were replaced or given up
+        self._leftovers: dict[tuple[Slot, int], None] = {}  # Chunks of superseded or aborted snapshots.
 
     @property
     def has_leftovers(self) -> bool:
-        """Something is still to be deleted, in the next commits."""
+        """Whether obsolete rows or chunks remain to be deleted."""
         return bool(self._leftovers) or not self._prefix.is_done
 
     def plan(self, writes: Iterable[Write], date_ms: int = 0, *, may_delete: bool = True) -> Transaction:
-        """Plan the next commit: these writes, and one portion of what may be deleted. Plans are committed in order."""
+        """Plan a commit of `writes` and one batch of pending deletes. Plans must be committed in order."""
         transaction = Transaction()
         rows, seal, append = transaction.rows, self.seal.seal, self._prefix.append
         seq, header = self.seq, self._header
@@ -132,13 +137,13 @@ class Planner:
                     seal = self.seal.seal
                 else:
                     assert type(record) is Truncated
-                    # A slot that no durable snapshot covers would be gone for ever.
+                    # Truncating a slot that no durable snapshot covers would lose it permanently.
                     assert record.slot <= self.snapshot, f"truncation at {record.slot} beyond snapshot {self.snapshot}"
                     self._prefix.truncate(record.slot, first)
             transaction.write_no = write.number
         self.seq, self._header = seq, header
         transaction.seq = seq
-        may_delete = may_delete and not transaction.bridge  # clients wait for it
+        may_delete = may_delete and not transaction.bridge  # Keep the epoch transition fast.
         if may_delete and not self._prefix.is_done:
             transaction.delete_rows = self._prefix.next_portion(2 * transaction.size)
         if may_delete and self._leftovers:
@@ -152,7 +157,7 @@ class Planner:
     def _add_piece(self, transaction: Transaction, piece: SnapshotPiece) -> None:
         if piece.slot < self._lowest:
             return
-        if not piece.index:  # one is in the making at a time: with its first piece the one before is given up
+        if not piece.index:  # Only one snapshot is staged at a time, so a first chunk aborts the previous one.
             self._delete([slot for slot in self._pieces if slot not in (piece.slot, self.snapshot)])
         self._pieces.setdefault(piece.slot, set()).add(piece.index)
         self._leftovers.pop((piece.slot, piece.index), None)
@@ -183,6 +188,6 @@ class Planner:
         self._prefix.clear(seq)
 
     def _delete(self, slots: Iterable[Slot]) -> None:
-        """Let the pieces of these snapshots go, a few with each commit."""
+        """Schedule the chunks of the snapshots at `slots` for incremental deletion."""
         for slot in sorted(slots):
             self._leftovers.update(dict.fromkeys((slot, index) for index in sorted(self._pieces.pop(slot))))

@@ -1,4 +1,4 @@
-"""Judge a data directory without changing it: what a start-up does first, and `paxos_twisted.storage.dump` shows."""
+"""Read-only verification of a data directory, used at startup and by `paxos_twisted.storage.dump`."""
 
 import sqlite3
 from collections.abc import Mapping
@@ -15,21 +15,21 @@ from paxos_twisted.storage.recovery import Recovered, recover
 
 
 class Examined(NamedTuple):
-    """A data directory that can be used."""
+    """The contents of a data directory that passed verification."""
 
     seal: Seal
     recovered: Recovered
     terms: dict[str, str] | None
-    """`database.read_terms`."""
+    """The stored immutable settings, or None if they are missing or corrupt."""
 
 
 def open_log(path: Path, factory: type[sqlite3.Connection] = sqlite3.Connection) -> sqlite3.Connection:
-    """Open the database of the data directory `path`, which nobody else uses.
+    """Open the database in the data directory `path`, which must not be in use.
 
     Raises:
-        StoreMissing: there is no database.
-        StorageCorrupt: it is damaged.
-        sqlite3.Error: the disk failed.
+        StoreMissingError: There is no database.
+        StorageCorruptError: The database is corrupt.
+        sqlite3.Error: The disk failed.
     """
     if not (path / DATABASE).exists():
         raise StoreMissing(
@@ -39,17 +39,27 @@ def open_log(path: Path, factory: type[sqlite3.Connection] = sqlite3.Connection)
         )
     try:
         return database.connect(path / DATABASE, factory)
-    except (sqlite3.Error, UnicodeDecodeError) as error:  # SQLite's complaint quotes a schema that may be no text now
+    # SQLite's message can quote a corrupt schema that is not valid UTF-8.
+    except (sqlite3.Error, UnicodeDecodeError) as error:
         raise database.judged(error, DATABASE) from error
 
 
 def examine(path: Path, connection: sqlite3.Connection, cluster: str, node: NodeId) -> Examined:
-    """Read and judge the log of `node` in the data directory `path`. Nothing is changed.
+    """Read and verify a store without modifying it.
+
+    Args:
+        path: The data directory, for error messages.
+        connection: A connection from `open_log`.
+        cluster: The expected cluster name.
+        node: The expected node ID.
+
+    Returns:
+        The store's codec, recovered contents and immutable settings.
 
     Raises:
-        StoreForeign: it belongs to another cluster or node, or is written in another format.
-        StorageCorrupt: it cannot be told what the node has promised and voted.
-        sqlite3.Error: the disk failed.
+        StoreMismatchError: The store belongs to another cluster or node, or its format is unsupported.
+        StorageCorruptError: The node's promises and votes cannot be determined.
+        sqlite3.Error: The disk failed.
     """
     try:
         about = database.read_about(connection, DATABASE)
@@ -71,15 +81,15 @@ def _check_owner(path: Path, about: About, cluster: str, node: NodeId) -> None:
 
 
 def check_terms(path: Path, found: Examined, wanted: Mapping[str, str]) -> None:
-    """Compare the settings that a log was written with with those that it is to be used with.
+    """Check that the configured immutable settings match those that the log was written with.
 
     Raises:
-        StoreForeign: one of them has changed.
+        StoreMismatchError: A setting has changed.
     """
     written, standing = dict(found.terms or {}), found.recovered.standing
     if standing.founders and not standing.seats:
         written["nodes"] = ", ".join(str(node) for node, _ in standing.founders)
-    elif standing.seats or not found.recovered.records:  # a seal has named the members, or there are none yet
+    elif standing.seats or not found.recovered.records:  # The log defines the members, or there are none yet.
         written.pop("nodes", None)
     changes = [
         f"{name} {value} (the configuration says {wanted.get(name)})"

@@ -1,10 +1,10 @@
-"""Dialling a peer by its name, which may mean several IP addresses of both families. [RFC 8305]
+"""Happy Eyeballs (RFC 8305) connections to host names with several IPv4 or IPv6 addresses.
 
-They are tried in the order in which the system prefers them: the next one when the one before has failed, or has said
-nothing for STEP_S. The first that takes the connection gets it. Looking up the name does not block the reactor.
+Addresses are tried in the resolver's order. The next attempt starts when the previous one fails, or after
+`ATTEMPT_DELAY_S`, and the first connection wins. Name resolution does not block the reactor.
 """
 # mypy: disallow-untyped-calls=False
-# (Failure and Twisted's errors have no annotations)
+# Failure and Twisted's exceptions are unannotated.
 
 import os
 from collections.abc import Callable
@@ -25,27 +25,31 @@ from paxos_twisted.common.address import REFUSED, Address, Found, Unresolved, lo
 from paxos_twisted.transport.interfaces import DelayedCall, Reactor
 
 STEP_S: Final = 0.25
-"""A machine that can be reached at all answers sooner, or nearly always."""
+"""Delay before the next address is tried in parallel, as recommended by RFC 8305."""
 
 
 class Connector(Protocol):
-    """A connection attempt. [IConnector]"""
+    """The subset of `IConnector` that cancels a connection attempt."""
 
     def disconnect(self) -> None:
-        """Give up the attempt, or close the connection."""
+        """Cancel the attempt, or close the connection."""
         ...
 
 
 Connect = Callable[[str, int, Any, float], Connector]
-"""Connects to an IP address: host, port, factory, timeout in seconds."""
+"""A function that connects to an IP address, given (host, port, factory, timeout in seconds)."""
 
 
 class Dial:
-    """One attempt to connect to a name.
+    """A connection attempt that resolves a host name and races its addresses.
 
     Args:
-        factory: its `buildProtocol` is called when there is a connection, `clientConnectionFailed` when there will be
-            none, and neither after `disconnect`.
+        reactor: The reactor for timers and resolver callbacks.
+        connect: Starts a connection to one IP address.
+        address: The host name and port.
+        factory: Receives `buildProtocol` on success or `clientConnectionFailed` on failure. Neither is called after
+            `disconnect`.
+        timeout_s: The overall timeout, including name resolution.
     """
 
     def __init__(self, reactor: Reactor, connect: Connect, address: Address, factory: Any, timeout_s: float) -> None:
@@ -55,7 +59,7 @@ class Dial:
         self._factory = factory
         self._timeout_s = timeout_s
         self._hosts: list[str] = []
-        self._attempts: dict[_Attempt, Connector] = {}  # those that may still succeed
+        self._attempts: dict[_Attempt, Connector] = {}  # Attempts still in progress.
         self._failures: list[Failure] = []
         self._step: DelayedCall | None = None
         self._is_found = False
@@ -64,7 +68,7 @@ class Dial:
         look_up(address.host, lambda found: reactor.callFromThread(self._on_found, found))
 
     def disconnect(self) -> None:
-        """Give up. (A connection that was made belongs to its protocol.)"""
+        """Cancel all pending attempts. An established connection is not affected."""
         if self._is_over:
             return
         self._is_over = True
@@ -103,7 +107,7 @@ class Dial:
         self._factory.clientConnectionFailed(self, failure)
 
     def on_connected(self, attempt: "_Attempt", address: object) -> Any:
-        """The first one wins."""
+        """Build the protocol for the first successful attempt, and cancel the others."""
         if self._is_over:
             return None
         del self._attempts[attempt]
@@ -111,7 +115,7 @@ class Dial:
         return self._factory.buildProtocol(address)
 
     def on_failed(self, attempt: "_Attempt", reason: Failure) -> None:
-        """Go on with the next one, or tell why none has succeeded."""
+        """Try the next address, or report the most informative error once all attempts have failed."""
         if self._is_over:
             return
         self._attempts.pop(attempt, None)
@@ -123,7 +127,7 @@ class Dial:
 
 
 class _Attempt(ClientFactory[Any]):
-    """One IP address of a name."""
+    """Factory for the connection attempt to one IP address."""
 
     noisy = False
 
@@ -138,12 +142,15 @@ class _Attempt(ClientFactory[Any]):
 
 
 def _says_little(failure: Failure) -> int:
-    """A machine without IPv6 has no route to some addresses; and a process is dead only where all of them refuse."""
+    """Rank a failure for reporting, with the most informative first.
+
+    A missing route is normal on hosts without IPv6. A refusal implies a crash only if all routable addresses refuse.
+    """
     return 2 if failure.check(NoRouteError) else 1 if failure.check(ConnectionRefusedError) else 0
 
 
 def why(failure: Failure) -> str:
-    """Why there is no connection, for people."""
+    """Return a short, human-readable description of a connection failure."""
     error = failure.value
     if isinstance(error, ConnectionRefusedError):
         return REFUSED

@@ -1,17 +1,19 @@
-"""TLS 1.3 between a transport and the protocol that uses it, by the standard library's `ssl.SSLObject`.
+"""A TLS 1.3 protocol wrapper built on the standard library's `ssl.SSLObject`.
 
-    protocol  ── write ──>  Encrypted  ── records ──>  transport
-              <── data ───             <── records ──
+The wrapper sits between a protocol and its transport:
 
-The protocol gets its transport when the socket is connected, as it does without TLS. What it writes waits here until
-the other side has proved its name (`paxos_twisted.security.identity`), so nothing is ever sent to a stranger. If that
-fails, the protocol's `connectionLost` is told why, with a `TlsError`.
+    protocol  ── write ──>  TlsProtocol  ── records ──>  transport
+              <── data ───               <── records ──
 
-Twisted's own TLS takes twice as much processor time, and cannot verify certificates where writable memory must not be
-executed, as in our systemd unit.
+As without TLS, the protocol is connected as soon as the socket is. Its writes are buffered until the handshake and
+certificate verification succeed (`paxos_twisted.security.identity`). If they fail, the protocol's `connectionLost`
+receives a `TlsError`.
+
+Twisted's own TLS uses twice as much CPU time, and cannot verify certificates under the systemd unit's
+`MemoryDenyWriteExecute` setting.
 """
 # mypy: disallow-untyped-calls=False
-# (Failure has no annotations)
+# Failure is unannotated.
 
 import ssl
 from collections import deque
@@ -35,53 +37,58 @@ HELLO: Final = b"\x16"
 """First byte of every TLS connection. Frames start with 0 and HTTP requests with a letter."""
 
 RECORD_BYTES: Final = 16_384
-"""The most that one record carries."""
+"""Maximum plaintext size of a TLS record."""
 
 HEAD_BYTES: Final = 5
-"""Of a record: its kind, a version, and two bytes of length."""
+"""Size of a record header: the content type, the version and a two-byte length."""
 
 KINDS: Final = range(20, 24)
 
 EMPTY_BYTES_MAX: Final = 32 * 1024
-"""So much may come in records that bring no data, such as those of the handshake, and a thousandth of what the others
-bring. Whoever sends more only keeps us busy with new keys, or fills our memory behind his goodbye."""
+"""Allowance for records without application data, in addition to 0.1% of the data received.
+
+The limit stops a peer from wasting CPU with key updates, or memory with input after its close_notify.
+"""
 
 EMPTY_RECORD_BYTES: Final = 1024
-"""What such a record counts for at least."""
+"""Minimum overhead charged for a record without application data."""
 
 STRANGER_RECORD_BYTES: Final = 128
-"""What any other record of a guest counts for, until he is let in: or he could send each byte in one of its own."""
+"""Overhead charged per data record before a client without a certificate authenticates, to deter tiny records."""
 
 SMALL_RECORD_BYTES: Final = 1024
 SMALL_RECORDS_MAX: Final = 64
-"""So many small records of a client are read since the node has last told it something. One read may bring 3000, each
-with a single byte. For as many more it has to stand in line, …"""
+"""Number of small records that a client can send without receiving output before it is throttled.
+
+A single read can contain 3000 one-byte records.
+"""
 
 SMALL_RECORDS_S: Final = 0.002
-"""… and one connection goes on in this time."""
+"""Time between resumptions of throttled connections, which are served one at a time."""
 
 HANDSHAKES_AT_ONCE: Final = 4
-"""So many halves of handshakes a node does in one turn: each takes up to 1 ms, before the other side has proved
-anything."""
+"""Maximum number of handshake steps per reactor turn. Each takes up to 1 ms and precedes authentication."""
 
 
 class TlsError(Exception):
-    """There is no encrypted connection with whom we want. The text says what is wrong with the other side: "it …"."""
+    """The TLS handshake, certificate verification or record processing failed."""
 
 
 class Handshakes:
-    """Those who prove their names to a node, one after the other: nobody else waits until all of them have done so.
-    Those who send many small records stand in a slower line."""
+    """Scheduler that spreads server-side TLS work over reactor turns, so that it cannot starve other traffic.
+
+    Handshakes share one queue. Connections that send many small records share a second, slower one.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self.limiter = HandshakeRateLimiter(clock)
         self.clock = clock
         self._waiting: deque[Encrypted] = deque()
         self._left = HANDSHAKES_AT_ONCE
-        self._slow: dict[Encrypted, None] = {}  # a set that keeps its order; a timer runs while it is not empty
+        self._slow: dict[Encrypted, None] = {}  # An ordered set. A timer runs while it is non-empty.
 
     def add(self, connection: "Encrypted") -> None:
-        """Go on with the handshake of a connection when it is its turn. Until then it is not read."""
+        """Run a connection's next handshake step now, or pause reading until a later turn has capacity."""
         self._waiting.append(connection)
         if self._left:
             self._next()
@@ -89,7 +96,7 @@ class Handshakes:
             connection.transport.pauseProducing()
 
     def slow_down(self, connection: "Encrypted") -> None:
-        """The same with its small records."""
+        """Pause a connection that has sent too many small records, and queue it for resumption."""
         if not self._slow:
             self.clock.callLater(SMALL_RECORDS_S, self._next_slow)
         self._slow[connection] = None
@@ -116,12 +123,14 @@ class Handshakes:
 
 
 class Encrypted(Protocol):
-    """The TLS of one connection.
+    """The TLS layer of one connection, which acts as the transport of the wrapped protocol.
 
     Args:
-        tls: the side that we are on, a context of `papers`.
-        recognise: what the one who dials makes of the certificate of the other side.
-        handshakes: where the one who is dialled does his part.
+        inner: The wrapped protocol.
+        credentials: The local certificate and trust settings.
+        context: The client or server context from `credentials`.
+        verify_peer: On the client side, maps the server's certificate to a principal or rejects it.
+        scheduler: On the server side, the scheduler for handshake steps.
     """
 
     transport: Any
@@ -138,40 +147,41 @@ class Encrypted(Protocol):
     ) -> None:
         self.inner = inner
         self.who: Who | None = None
-        """The other side, once it has proved that, or GUEST; None for ever, if it speaks clear text."""
+        """The verified peer, `ANONYMOUS` if it sent no certificate, or None without a completed handshake."""
         self.is_let_in = False
-        """The protocol knows who it is, and has given it a place."""
+        """Whether the wrapped protocol has authenticated and admitted the peer."""
         self.on_lost: Callable[[Who | None, bool], object] = lambda who, is_cheap: None
         self._papers = papers
         self._recognise = recognise
         self._handshakes = handshakes
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()  # they never shrink: a record at a time
-        self._came = b""  # and waits for its turn, or for the rest of its record
+        # BIOs never shrink, so they are fed one record at a time.
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._came = b""  # Unprocessed or incomplete records.
         self._empty_bytes = self._data_bytes = self._small_records = 0
-        self._is_behind = False  # whole records wait in `_came`
-        self._is_paused = False  # by the protocol
+        self._is_behind = False  # Complete records are waiting in `_receive_buffer`.
+        self._is_paused = False  # Paused by the wrapped protocol.
         self._tls = tls.wrap_bio(self._incoming, self._outgoing, server_side=handshakes is not None)
-        self._held: list[bytes] | None = []  # written before the proof; None: it has been given
-        self._is_begun = False  # something has come from who has dialled us
+        self._held: list[bytes] | None = []  # None once the handshake has completed.
+        self._is_begun = False  # Tracked only on the server side.
         self._is_closing = False
         self._is_lost = False
         self._trouble = ""
 
     def __getattr__(self, name: str) -> Any:
-        """All that has nothing to do with TLS: producers, addresses, the socket."""
+        """Delegate all other attributes to the underlying transport."""
         return getattr(self.transport, name)
 
-    # What the protocol calls
+    # Called by the wrapped protocol
 
     def write(self, data: bytes) -> None:
-        """Send, as soon as there is somebody to send to."""
+        """Encrypt and send data, or buffer it until the handshake completes."""
         if self._held is not None:
             self._held.append(data)
             return
         if self._is_closing or self._trouble:
             return
         self._small_records = 0
-        if 0 < len(data) <= RECORD_BYTES:  # nearly always
+        if 0 < len(data) <= RECORD_BYTES:  # Fast path: a single record.
             self._tls.write(data)
             self.transport.write(self._outgoing.read())
             return
@@ -182,16 +192,16 @@ class Encrypted(Protocol):
         self.transport.write(b"".join(records))
 
     def writeSequence(self, iovec: Any) -> None:
-        """The same of several pieces."""
+        """Write the concatenation of several byte strings."""
         self.write(b"".join(iovec))
 
     def pauseProducing(self) -> None:
-        """Hand nothing over for now."""
+        """Stop delivering data to the wrapped protocol."""
         self._is_paused = True
         self.transport.pauseProducing()
 
     def resumeProducing(self) -> None:
-        """Do so again."""
+        """Resume delivering data, subject to throttling."""
         self._is_paused = False
         if self._is_behind and self._handshakes is not None:
             self._handshakes.slow_down(self)
@@ -199,27 +209,28 @@ class Encrypted(Protocol):
             self.transport.resumeProducing()
 
     def loseWriteConnection(self) -> None:
-        """Say that nothing more will come. What the other side still sends is thrown away."""
+        """Send close_notify and half-close the connection. Further input is discarded."""
         if self._has_said_goodbye():
             self.transport.loseWriteConnection()
 
     def loseConnection(self) -> None:
-        """The same, and close."""
+        """Send close_notify and close the connection."""
         if self._has_said_goodbye():
             self.transport.loseConnection()
 
     def _has_said_goodbye(self) -> bool:
+        """Start TLS shutdown, or abort the connection and return False if the handshake is incomplete."""
         if self._held is not None:
-            self.transport.abortConnection()  # there is nobody to say it to
+            self.transport.abortConnection()
             return False
         if not self._is_closing:
             self._is_closing = True
-            with suppress(ssl.SSLError):  # the other side has not said it yet
+            with suppress(ssl.SSLError):  # The peer's close_notify has not arrived yet.
                 self._tls.unwrap()
             self.transport.write(self._outgoing.read())
         return True
 
-    # What the transport calls
+    # Called by the transport
 
     def connectionMade(self) -> None:
         self.inner.makeConnection(self)
@@ -230,7 +241,8 @@ class Encrypted(Protocol):
             return
         if self.is_let_in and not self._came and self._small_records < SMALL_RECORDS_MAX:
             size = len(data) - HEAD_BYTES
-            if 0 < size <= RECORD_BYTES and data[3] << 8 | data[4] == size:  # nearly always: one whole record
+            # Fast path: exactly one complete record.
+            if 0 < size <= RECORD_BYTES and data[3] << 8 | data[4] == size:
                 self._incoming.write(data)
                 if part := self._read():
                     self._small_records += size < SMALL_RECORD_BYTES
@@ -251,18 +263,19 @@ class Encrypted(Protocol):
             self.go_on()
 
     def take_more(self) -> None:
-        """It has stood in line with its small records."""
+        """Process another batch of small records, unless the wrapped protocol has paused reading."""
         if not self._is_paused:
             self.transport.resumeProducing()
             self._small_records = 0
             self.go_on()
 
     def go_on(self) -> None:
-        """Take what has come: the next step of the handshake, and data."""
+        """Process buffered records, advancing the handshake and delivering application data."""
         came, at, self._is_behind = self._came, 0, False
         parts: list[bytes] = []
         while at + HEAD_BYTES <= len(came) and not (self._trouble or self._is_lost or self._is_closing):
-            size = HEAD_BYTES + min(came[at + 3] << 8 | came[at + 4], RECORD_BYTES + 256)  # it refuses longer ones
+            # OpenSSL rejects longer records.
+            size = HEAD_BYTES + min(came[at + 3] << 8 | came[at + 4], RECORD_BYTES + 256)
             if at + size > len(came) and came[at] in KINDS:
                 break
             if size < SMALL_RECORD_BYTES:
@@ -307,11 +320,11 @@ class Encrypted(Protocol):
         self._is_lost = True
         self.on_lost(self.who, self._is_clear or not (self._is_begun or reason.check(ConnectionAborted)))
         inner = self.inner
-        del self.inner  # it knows this object, and garbage collection is rare here
+        del self.inner  # Break the reference cycle; the cyclic GC runs rarely in this process.
         inner.connectionLost(reason)
 
     def on_clear_text(self, data: bytes) -> None:
-        """The other side has begun without TLS."""
+        """Reject a connection that did not start with a TLS handshake."""
         self._trouble = "it speaks clear text, and this node does not (security: tls)"
         self.transport.loseConnection()
 
@@ -327,7 +340,7 @@ class Encrypted(Protocol):
         except ssl.SSLWantReadError:
             self.transport.write(self._outgoing.read())
         except ssl.SSLError as error:
-            self.transport.write(self._outgoing.read())  # the other side is told, too
+            self.transport.write(self._outgoing.read())  # Send the TLS alert.
             self._trouble = why_not(error)
         except Stranger as error:
             self._trouble = str(error)
@@ -338,11 +351,13 @@ class Encrypted(Protocol):
 
 
 class EncryptedPort(Factory[Protocol]):
-    """Accepts encrypted connections for the protocols of another factory.
+    """Server factory that wraps another factory's protocols in TLS.
 
     Args:
-        refusal: what others are told who come in clear text.
-        handshakes: of all ports of this node.
+        factory: The wrapped factory.
+        identity: The node's TLS identity.
+        scheduler: The scheduler shared by all of the node's ports.
+        plaintext_rejection: The bytes to send to a client that does not use TLS.
     """
 
     noisy = False
@@ -354,11 +369,11 @@ class EncryptedPort(Factory[Protocol]):
         self.refusal = refusal
 
     def doStart(self) -> None:
-        """Somebody listens."""
+        """Start the wrapped factory."""
         self.factory.doStart()
 
     def doStop(self) -> None:
-        """Nobody does any more."""
+        """Stop the wrapped factory."""
         self.factory.doStop()
 
     def buildProtocol(self, addr: IAddress | None) -> Protocol | None:
@@ -372,40 +387,41 @@ class EncryptedPort(Factory[Protocol]):
         return encrypted
 
     def accept(self, inner: Any, papers: Papers) -> Encrypted:
-        """Put TLS below a protocol."""
+        """Wrap a protocol in a server-side TLS layer."""
         return _Accepted(self, inner, papers)
 
 
 class _Accepted(Encrypted):
-    """A connection on which nobody may speak clear text."""
+    """A server-side connection that requires TLS."""
 
     def __init__(self, port: EncryptedPort, inner: Any, papers: Papers) -> None:
         super().__init__(inner, papers, papers.accepts, handshakes=port.handshakes)
         self._port = port
 
     def on_clear_text(self, data: bytes) -> None:
-        """Say so in clear text."""
+        """Send the unencrypted rejection, then close the connection."""
         self.transport.write(self._port.refusal)
         super().on_clear_text(data)
 
 
 class OpenPort(EncryptedPort):
-    """The same for everybody, in clear text, too (then `Encrypted.who` is None)."""
+    """Server factory that accepts both TLS and plaintext. Plaintext connections have no principal."""
 
     def accept(self, inner: Any, papers: Papers) -> Encrypted:
-        """Let the other side choose."""
+        """Wrap a protocol in a layer that detects TLS from the first byte."""
         return _Admitted(inner, papers, papers.accepts, handshakes=self.handshakes)
 
 
 class _Admitted(Encrypted):
-    """A connection that may turn out to be one in clear text. Then this object only hands over what comes."""
+    """A server-side connection that becomes a pass-through if the client does not use TLS."""
 
     def makeConnection(self, transport: Any) -> None:
-        directlyProvides(self, providedBy(transport))  # twisted.web asks whether it can be paused
+        # twisted.web checks whether its transport is an IPushProducer.
+        directlyProvides(self, providedBy(transport))
         super().makeConnection(transport)
 
     def on_clear_text(self, data: bytes) -> None:
-        """So be it."""
+        """Switch to pass-through mode."""
         self._is_clear = True
         self._held = None
         self.inner.dataReceived(data)
@@ -417,14 +433,12 @@ class _Admitted(Encrypted):
             super().dataReceived(data)
 
     def write(self, data: bytes) -> None:
-        """Send."""
         if self._is_clear:
             self.transport.write(data)
         else:
             super().write(data)
 
     def loseConnection(self) -> None:
-        """Close, behind what was written."""
         if self._is_clear:
             self.transport.loseConnection()
         else:
@@ -432,10 +446,12 @@ class _Admitted(Encrypted):
 
 
 class EncryptedDial(ClientFactory[Protocol]):
-    """Encrypts the connection that is made for another factory.
+    """Client factory that wraps another factory's protocol in TLS.
 
     Args:
-        node: the only one that will do; None: any node of the cluster.
+        factory: The wrapped factory.
+        identity: The local TLS identity.
+        node: The node ID that the server's certificate must have, or None to accept any node of the cluster.
     """
 
     noisy = False
@@ -446,14 +462,14 @@ class EncryptedDial(ClientFactory[Protocol]):
         self._node = node
 
     def buildProtocol(self, addr: IAddress | None) -> Protocol | None:
-        """The socket is connected."""
+        """Build the wrapped protocol and its client-side TLS layer."""
         inner, papers = self._factory.buildProtocol(addr), self._identity.papers
         return None if inner is None else Encrypted(inner, papers, papers.dials, recognise=self._recognise)
 
     def _recognise(self, certificate: Certificate) -> Who:
-        """By what we know now: a certificate may have been taken back during the handshake."""
+        """Verify the server against the current credentials, in case it was revoked during the handshake."""
         return self._identity.papers.recognise_node(certificate, self._node)
 
     def clientConnectionFailed(self, connector: Any, reason: Failure) -> None:
-        """It is not."""
+        """Forward the failure to the wrapped factory."""
         self._factory.clientConnectionFailed(connector, reason)

@@ -1,13 +1,12 @@
-"""Listening and connecting, with transports that send at once.
+"""TCP listeners and connectors whose transports write eagerly.
 
-A stock transport never sends in `write`: it asks the poller to be told that the socket is writable, is told, sends,
-and asks the poller to stop. That is three system calls and a turn through the reactor for what one `send` does when the
-socket has room, which it nearly always has. `DirectServer` and `DirectClient` try that `send` first if nothing is
-waiting. What does not fit goes the usual way. They are worth having only together with one write per turn (see
-`paxos_twisted.server.turn`): a `send` per message would cost more than it saves.
+Twisted's `write` only buffers data. The transport then registers for writability, sends, and unregisters, which adds
+three system calls and a reactor turn although the socket is almost always writable. `DirectServer` and `DirectClient`
+call `send` immediately if nothing is buffered, and buffer only the remainder. This pays off only with one write per
+turn (see `paxos_twisted.server.turn`), since a `send` per message would cost more than it saves.
 
-Everything else is inherited, so all that is promised of Twisted's transports holds: order, producers, half-close,
-errors that are reported in a later turn and never out of `write`.
+All other behavior is inherited, including ordering, producers and half-close. Errors are reported in a later turn and
+are never raised from `write`.
 """
 
 import errno
@@ -29,26 +28,26 @@ from paxos_twisted.transport.interfaces import ListeningPort, Reactor
 from paxos_twisted.transport.tls import Encrypted, EncryptedDial
 
 ENDPOINT_TIMEOUT_S: Final = 30.0
-"""Whoever dials an endpoint has a shorter patience of its own."""
+"""Fallback connection timeout. Callers normally cancel the attempt sooner."""
 
 
 class _SendsAtOnce(tcp.Connection):
-    """Overrides `write` alone."""
+    """Base class for connections that try to send data before buffering it."""
 
     def write(self, data: bytes) -> None:
-        """As the stock `write`, but with an attempt to send now."""
+        """Send as much data as the socket accepts now, and buffer the rest."""
         if (
             data
             and self.connected
             and not (self._tempDataLen or self.dataBuffer)
             and not (self._writeDisconnected or self._aborting or self.TLS)
-            # A pull producer is asked for more by `doWrite`, which must therefore be reached.
+            # Pull producers are resumed by `doWrite`, so they need the buffered path.
             and (self.producer is None or self.streamingProducer)
         ):
             try:
                 sent = self.socket.send(data)
             except OSError:
-                # No room, or lost. The stock transport finds out which, and says so, in `doWrite`: leave it to that.
+                # The socket is full or disconnected. `doWrite` handles both cases.
                 sent = 0
             if sent == len(data):
                 return
@@ -56,12 +55,11 @@ class _SendsAtOnce(tcp.Connection):
         super().write(data)  # type: ignore[no-untyped-call]
 
     def writeSequence(self, iovec: Iterable[bytes]) -> None:
-        """As the stock `writeSequence`."""
         self.write(b"".join(iovec))
 
 
 def unsent_bytes(transport: Any) -> int:
-    """What a transport holds because the other side does not read. Twisted has no public name for it."""
+    """Return the size of a transport's write buffer, which Twisted does not expose publicly."""
     if isinstance(transport, Encrypted):
         transport = transport.transport
     if not isinstance(transport, tcp.Connection):
@@ -71,22 +69,22 @@ def unsent_bytes(transport: Any) -> int:
 
 
 class DirectServer(_SendsAtOnce, tcp.Server):
-    """The accepted end of a connection, sending at once."""
+    """A server-side transport that writes eagerly."""
 
 
 class DirectClient(_SendsAtOnce, tcp.Client):
-    """The dialled end of a connection, sending at once."""
+    """A client-side transport that writes eagerly."""
 
 
 ACCEPTS_AT_ONCE: Final = 32
-"""Connections that a port takes in one turn: a few milliseconds. Twisted takes ever more while there are more."""
+"""Maximum number of connections to accept per turn. Twisted's own limit keeps growing during a flood."""
 
 
 class _DirectPort(tcp.Port):
     transport = DirectServer
 
     def doRead(self) -> None:
-        """Accept those who wait, a few at a time: others have asked something."""
+        """Accept a bounded number of connections, so that existing ones are not starved."""
         self.numberAccepts = min(self.numberAccepts, ACCEPTS_AT_ONCE)
         super().doRead()  # type: ignore[no-untyped-call]
 
@@ -97,23 +95,28 @@ class _DirectConnector(tcp.Connector):
 
 
 class Sockets:
-    """Listens and connects on a reactor. One that does not poll file descriptors gets its own transports."""
+    """Factory for TCP listeners and connections, with eager writes if the reactor provides `IReactorFDSet`.
+
+    Args:
+        reactor: The reactor.
+        resolved_hosts: The addresses of the host names to listen on, resolved in advance to avoid blocking.
+        server_reactor: The reactor proxy for listening ports and accepted connections (see
+            `paxos_twisted.server.batch_poller`). The default is `reactor`.
+    """
 
     def __init__(
         self, reactor: Reactor, own: Mapping[str, Found] | None = None, accepted: Reactor | None = None
     ) -> None:
-        """`own`: what names of this machine mean, if it is to listen on any. Looking them up then would block.
-        `accepted`: what ports and their connections take for their reactor, see `paxos_twisted.server.batch_poller`."""
         self._reactor = reactor
         self._accepted = accepted or reactor
         self._own = own or {}
         self._is_direct = IReactorFDSet.providedBy(reactor)
 
     def listen(self, address: Address, factory: Any, backlog: int = 512) -> ListeningPort:
-        """Listen on a TCP port (0: a free one), on all addresses that a name of this machine has here.
+        """Listen on every local IP address of `address.host`. Port 0 selects a free port.
 
         Raises:
-            twisted.internet.error.CannotListenError: the address is not ours or in use.
+            CannotListenError: The address is unresolvable, not local, or already in use.
         """
         found = self._own.get(address.host, [address.host])
         if isinstance(found, Unresolved):
@@ -134,7 +137,7 @@ class Sockets:
         return ports[0] if len(ports) == 1 else _Ports(ports)
 
     def connect(self, address: Address, factory: Any, timeout_s: float = DIAL_TIMEOUT_S) -> Connector:
-        """Connect. The outcome is told to `factory`, a `twisted.internet.protocol.ClientFactory`."""
+        """Start connecting to `address`, and report the outcome to the `ClientFactory`."""
         if address.is_numeric:
             return self._connect(address.host, address.port, factory, timeout_s)
         return Dial(self._reactor, self._connect, address, factory, timeout_s)
@@ -155,9 +158,9 @@ class Sockets:
 
 
 class TcpEndpoint:
-    """An address that can be dialled. [IStreamClientEndpoint]
+    """An `IStreamClientEndpoint` for a node.
 
-    With an identity the connection is encrypted, and a node of the same cluster must answer.
+    With an identity, the connection uses TLS and the server must be a node of the same cluster.
     """
 
     def __init__(self, reactor: Any, address: Address, identity: Identity | None = None) -> None:
@@ -167,7 +170,7 @@ class TcpEndpoint:
         self._address = address
 
     def connect(self, protocolFactory: Any) -> "Deferred[Any]":
-        """Connect a protocol that the factory builds. Fires with it; cancel it to give up."""
+        """Connect, and return a cancelable Deferred of the protocol that the factory builds."""
         dial = _EndpointDial(self._reactor, protocolFactory)
         factory = dial if self._identity is None else EncryptedDial(dial, self._identity)
         dial.connector = self._sockets.connect(self._address, factory, ENDPOINT_TIMEOUT_S)
@@ -185,11 +188,11 @@ class _EndpointDial(ClientFactory[Any]):
 
     def buildProtocol(self, addr: Any) -> Any:
         protocol = self._factory.buildProtocol(addr)
-        self._reactor.callLater(0, self._tell, protocol)  # it gets its transport first
+        self._reactor.callLater(0, self._tell, protocol)  # Fire after `makeConnection` has run.
         return protocol
 
     def _tell(self, protocol: Any) -> None:
-        if not self.done.called:  # nor cancelled
+        if not self.done.called:  # The attempt may have been canceled.
             self.done.callback(protocol)
 
     def clientConnectionFailed(self, connector: object, reason: Failure) -> None:
@@ -197,7 +200,7 @@ class _EndpointDial(ClientFactory[Any]):
 
 
 class _Ports:
-    """Several addresses of one name. [IListeningPort]"""
+    """An `IListeningPort` that groups the ports for all addresses of one host name."""
 
     def __init__(self, ports: Sequence[ListeningPort]) -> None:
         self._ports = ports

@@ -1,4 +1,4 @@
-"""Statuses of nodes, as tests need them."""
+"""Factories for node statuses."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ DEAD = NodeUnreachable("127.0.0.1:7203: nobody listens there")
 
 
 def status(node: int, slots: int = 10, digest: str = "abcdef0123456789", **more: Any) -> NodeStatus:
-    """A healthy follower of node 1 (or node 1, which leads) that has applied `slots` commands."""
+    """Return the status of a healthy node that has applied `slots` commands. Node 1 is the leader."""
     values: dict[str, Any] = {
         "cluster": "test",
         "node": node,
@@ -31,5 +31,5 @@ def status(node: int, slots: int = 10, digest: str = "abcdef0123456789", **more:
 
 
 def cluster(**changed: NodeStatus | NodeError) -> Statuses:
-    """Three healthy nodes, of which some are replaced: n1=, n2=, n3=."""
+    """Return the statuses of three healthy nodes, with optional overrides `n1`, `n2` and `n3`."""
     return {NodeId(node): changed.get(f"n{node}", status(node)) for node in (1, 2, 3)}

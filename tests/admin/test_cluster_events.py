@@ -1,4 +1,4 @@
-"""Events of several machines on one clock."""
+"""Tests for clock offset estimation and event merging."""
 
 from collections.abc import Iterator
 
@@ -15,7 +15,7 @@ AHEAD_NS = 1_234_567
 
 
 class FarNode(NodeApi):
-    """A node whose clock is ahead by `offset_ms`; each question takes as long as `trips` say (there, back) in ms."""
+    """A node whose clock is ahead by `offset_ms`, with scripted (request, response) latencies in ms."""
 
     def __init__(self, node: int, time: "Time", offset_ms: int = 0, trips: tuple[tuple[int, int], ...] = ((1, 1),)):
         super().__init__(NodeId(node), None, None)

@@ -1,4 +1,4 @@
-"""Do all replicas hold the same? The judgement, without any node."""
+"""Tests for the replica consistency checks, using synthetic statuses."""
 
 from collections.abc import Mapping
 
@@ -131,7 +131,7 @@ def test_a_cluster_is_quiet_when_two_looks_see_the_same(before: Statuses, now: S
 
 
 class Looks:
-    """Answers of the nodes, one look after the other, with a clock that each pause moves."""
+    """A scripted sequence of statuses, with a clock that `sleep` advances."""
 
     def __init__(self, *looks: Statuses) -> None:
         self.looks = list(looks)
@@ -172,7 +172,7 @@ def test_a_violation_is_not_waited_out() -> None:
     assert looks.count == 2
 
 
-# Without leaders
+# Leaderless engines
 
 
 def replica(node: int, slots: int = 10, **more: object) -> NodeStatus:
@@ -202,6 +202,6 @@ def test_replicas_at_rest_with_different_states_are_a_violation() -> None:
 
 
 def test_replicas_may_count_repetitions_differently_while_they_work() -> None:
-    """Which copy of a repeated command is the first one depends on the order of execution."""
+    """The execution order determines which copy of a retried command counts as the duplicate."""
     counts = Commands(applied=9, duplicates=1)
     assert verdict_of(judge(replicas(n2=replica(2, commands=counts)))) is Verdict.OK

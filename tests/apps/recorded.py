@@ -1,10 +1,12 @@
-"""One recorded log of each application, and a program that applies them under whatever Python runs it.
+"""Recorded command logs for each application, and a script that replays them under any Python version.
 
-    python tests/apps/recorded.py              prints the digests of states and results as JSON; needs msgspec alone
-    python tests/apps/recorded.py record       writes the logs anew, after operations have changed
+Usage::
 
-The logs are hostile: letters of every class of Unicode, limits and what lies beyond, used numbers, and (by `Brittle`)
-exceptions in the middle of the work.
+    python tests/apps/recorded.py           Print the state and result digests as JSON. Requires only msgspec.
+    python tests/apps/recorded.py record    Regenerate the logs after an operation type has changed.
+
+The logs contain characters from every Unicode category, boundary values and reused sequence numbers. During replay,
+`ExceptionInjector` also makes some operations fail.
 """
 
 import hashlib
@@ -18,7 +20,7 @@ from pathlib import Path
 from typing import Any, Final
 
 ROOT: Final = Path(__file__).parents[2]
-sys.path.insert(0, str(ROOT))  # this program runs under Pythons that have not installed us
+sys.path.insert(0, str(ROOT))  # The package is not installed in the other interpreters.
 
 import msgspec  # noqa: E402 - see above
 
@@ -37,11 +39,11 @@ NOW_MS: Final = 1_700_000_000_000
 NUMBERS: Final = (0, 1, -1, 5, 99, 10**15, 10**15 + 1, 2**53, 2**62, 2**63 - 1, -(2**63), 2**64 - 1)
 
 NEW_LETTERS: Final = "\U0001fae8\U0001fae9\U0001fadf\u1c89\ua7cb\U0002ebf0\u0378\ue000\U000e0041"
-"""Of Unicode 15 to 16, of none, and private: versions of Python do not agree what these are."""
+"""Recent, unassigned and private-use characters, which Python versions may classify differently."""
 
 
 class Brittle:
-    """Lets an application raise behind every seventeenth operation of its log, once all is written."""
+    """A wrapper that makes every 17th `apply` call raise after it has modified the state."""
 
     def __init__(self, application: Any) -> None:
         self._apply = application.apply
@@ -49,7 +51,6 @@ class Brittle:
         application.apply = self.apply
 
     def apply(self, op: Any, client: int) -> Any:
-        """Execute it, and fail."""
         result = self._apply(op, client)
         self._left -= 1
         if not self._left:
@@ -59,14 +60,14 @@ class Brittle:
 
 
 def body(name: str) -> bytes:
-    """A log: a list of runs, each the encoding of a list of commands."""
+    """Return an application's log: an encoded list of runs, each an encoded list of commands."""
     return zlib.decompress((LOGS / f"{name}.log").read_bytes())
 
 
 def replay(name: str) -> dict[str, str]:
-    """Apply a log, and say what became of it."""
+    """Apply an application's log and return digests of the final state and of all results."""
     application = APPLICATIONS[name].state_machine()
-    if name != "bank":  # what it does is too fast to be undone; it cannot raise behind a write
+    if name != "bank":  # The bank's fast path does not support rollback, and never raises after a write.
         Brittle(application)
     state = ReplicatedState(application, 3000)
     results = hashlib.sha256()
@@ -80,17 +81,17 @@ def replay(name: str) -> dict[str, str]:
 
 
 def letters() -> str:
-    """Some of each class that this Python knows, and those about which versions of Python differ."""
+    """Return a few characters from each Unicode category, plus `VERSION_DEPENDENT_CHARS`."""
     found: dict[str, list[str]] = {}
     for code in range(0x20000):
         letter = chr(code)
         found.setdefault(unicodedata.category(letter), []).append(letter)
-    found.pop("Cs")  # surrogates cannot be sent
+    found.pop("Cs")  # Surrogates cannot be encoded.
     return "".join("".join(some[:: max(len(some) // 4, 1)][:5]) for some in found.values()) + NEW_LETTERS
 
 
 class Hostile:
-    """Draws operations of one application."""
+    """A generator of edge-case operations, with one method named after each application."""
 
     def __init__(self, rng: random.Random) -> None:
         self.rng = rng
@@ -157,7 +158,7 @@ class Hostile:
 
 
 def commands(draw: Callable[[], Any], rng: random.Random) -> Iterator[Command[Any] | Series[Any] | None]:
-    """Sessions that repeat themselves, use numbers again for something else, and acknowledge what they like."""
+    """Yield commands that include duplicates, reused sequence numbers, no-ops and arbitrary acknowledgments."""
     sent: list[Command[Any]] = []
     seqs = dict.fromkeys(range(20), 0)
     for _ in range(COMMANDS):
@@ -177,7 +178,7 @@ def commands(draw: Callable[[], Any], rng: random.Random) -> Iterator[Command[An
 
 
 def record() -> None:
-    """Write all logs."""
+    """Regenerate the log of every built-in application."""
     LOGS.mkdir(exist_ok=True)
     for name in WITH_PROGRAM:
         rng = random.Random(name)

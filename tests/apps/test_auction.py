@@ -1,4 +1,4 @@
-"""Auctions: who wins, when they end, that time never goes back."""
+"""Tests for the auction state machine: bidding, deadlines, events and snapshots."""
 
 from random import Random
 
@@ -29,11 +29,11 @@ from paxos_twisted.protocol.command import Command
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, digest_of, pieces_of
 
 T0 = 1_700_000_000_000
-"""Some moment, Unix milliseconds."""
+"""An arbitrary start time in Unix milliseconds."""
 
 
 class House:
-    """An auction house with a clock, and one auction unless told otherwise."""
+    """An auction house with a manual clock. It starts the auction "vase" unless `duration_ms` is None."""
 
     def __init__(self, duration_ms: int | None = DURATION_MS) -> None:
         self.house = AuctionHouse()
@@ -60,7 +60,7 @@ class House:
         return [(event.kind, event.highest, event.bidder) for event in self.house.read_feed("vase", start, 1000)[1]]
 
 
-# --- Bids
+# Bids
 
 
 def test_an_auction_begins_with_0_and_its_start_time_is_in_every_status() -> None:
@@ -103,7 +103,7 @@ def test_a_bid_in_no_auction_is_an_exception() -> None:
     assert house.do(Remove("vase")) == AuctionError("unknown")
 
 
-# --- The end
+# Closing
 
 
 def test_no_bid_counts_from_the_deadline_on_and_the_status_is_served_after_it() -> None:
@@ -143,7 +143,7 @@ def test_a_close_for_an_earlier_edition_does_not_end_the_next() -> None:
 def test_what_was_told_of_the_end_stays_true_when_a_leader_with_a_slow_clock_takes_over() -> None:  # [scenario 74]
     house = House()
     assert house.bid(10, "ann", at=44_000).outcome == "success"
-    assert not house.status(at=45_001).is_live  # the old leader's clock is two seconds ahead
+    assert not house.status(at=45_001).is_live  # The old leader's clock is two seconds ahead.
     assert house.bid(99, "bob", at=43_500) == BidResult("fail", 10, "ann", False, "over")
     assert not house.status(at=43_600).is_live
 
@@ -174,14 +174,14 @@ def test_an_auction_may_be_closed_by_hand_before_its_deadline() -> None:
     assert house.house.due(T0 + 10**9) == []
 
 
-# --- Several auctions
+# Multiple auctions
 
 
 def test_an_open_auction_is_not_opened_again_and_a_finished_one_starts_anew() -> None:
     house = House()
     house.bid(10, "ann")
     assert isinstance(house.do(Start("vase")), AuctionError)
-    house.now = T0 + 50_000  # nobody has closed it, but its time is over
+    house.now = T0 + 50_000  # Expired, but not yet closed.
     again = house.do(Start("vase", 1_000))
     assert again == AuctionStatus("vase", 2, True, 0, "", False, 0, T0 + 50_000, T0 + 51_000, 0, 1_000)
     assert [kind for kind, _, _ in house.events()] == ["started", "bid", "closed", "started"]
@@ -211,7 +211,7 @@ def test_no_number_of_auctions_keeps_another_one_out_wherever_they_lie() -> None
     assert [position for (name, position), _ in house.house.events.items() if name == "vase"] == [2]
 
 
-# --- Feeds
+# Subscriptions
 
 
 def test_followers_see_every_change_and_positions_are_never_used_twice() -> None:
@@ -256,7 +256,7 @@ def test_whatever_may_have_changed_an_auction_wakes_its_followers() -> None:
         assert (feeds_of(op, house.do(op)) == ("vase",)) is wakes, op
 
 
-# --- All together
+# Invariants and replication
 
 
 ops = st.one_of(
@@ -278,7 +278,7 @@ def test_whatever_the_clocks_do_an_end_is_final_and_the_highest_bid_only_grows(
     ended: dict[tuple[str, int], tuple[int, str]] = {}
     highest: dict[tuple[str, int], int] = {}
     for op, step in said:
-        now += step  # also backwards: another node's clock
+        now += step  # A negative step simulates another node's clock.
         result = house.apply(house.stamp(op, now), 1)
         for close in house.due(now):
             house.apply(house.stamp(close, now), 1)
@@ -333,7 +333,7 @@ def test_a_repeated_bid_gets_its_first_answer_not_too_low() -> None:  # [rule 83
     state = ReplicatedState(AuctionHouse(), 10**6)
     bid = Bid("vase", "ann", 10, T0)
     state.apply(0, [Command(ClientId(1), -1, 1, 1, Start("vase", 0, T0))])
-    repeated = msgspec.structs.replace(bid, at=T0 + 5_000)  # stamped anew by another leader
+    repeated = msgspec.structs.replace(bid, at=T0 + 5_000)  # Restamped by a new leader.
     first, second = state.apply(1, [Command(ClientId(2), -1, 1, 1, bid), Command(ClientId(2), -1, 1, 1, repeated)])
     assert first == second == BidResult("success", 10, "ann", True)
 

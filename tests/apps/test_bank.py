@@ -1,4 +1,4 @@
-"""The bank: what the teller says, and that no money appears or vanishes."""
+"""Tests for the bank state machine: transaction results, limits and conservation of money."""
 
 import pytest
 from hypothesis import given
@@ -20,7 +20,7 @@ CLIENT = 7
 
 
 def bank_with(**balances: int) -> Bank:
-    """A bank whose account n holds `an`."""
+    """Create a bank in which a keyword such as `a17=5` gives account 17 a balance of 5."""
     bank = Bank()
     for name, balance in balances.items():
         account = int(name[1:])
@@ -182,7 +182,7 @@ def test_a_result_with_an_error_counts_as_rejected() -> None:
     assert bank.outcome(bank.apply(BankOp(WITHDRAW, 1, 2), CLIENT)) == "rejected"
 
 
-# Few accounts, two of them in one part of the table, so that operations meet; amounts of every kind, limits included.
+# Use few accounts so that operations conflict, and include boundary amounts.
 accounts = st.sampled_from([0, 1, 2, 1025])
 amounts = st.one_of(
     st.integers(0, 200),

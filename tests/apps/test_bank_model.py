@@ -1,4 +1,4 @@
-"""The bank model keeps the promises that the checker relies on, for every operation and every balance."""
+"""Property tests that check the bank's checker model against its state machine."""
 
 from typing import Any
 

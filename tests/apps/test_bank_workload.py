@@ -1,4 +1,4 @@
-"""The bench draws what the lab asks for, and the same again for the same seed."""
+"""Tests for the distribution and reproducibility of the bank workload."""
 
 from collections import Counter
 
@@ -28,13 +28,13 @@ def ops() -> list[BankOp]:
 def test_all_kinds_are_equally_likely(ops: list[BankOp]) -> None:
     kinds = Counter(op.kind for op in ops)
     assert set(kinds) == {BALANCE, DEPOSIT, WITHDRAW, TRANSFER}
-    assert chi_square(kinds, 4, DRAWS) < 16.3  # 3 degrees of freedom, 0.1 %
+    assert chi_square(kinds, 4, DRAWS) < 16.3  # 3 degrees of freedom, p = 0.001
 
 
 def test_accounts_are_uniform_with_both_ends(ops: list[BankOp]) -> None:
     accounts = Counter(op.account for op in ops)
     assert (min(accounts), max(accounts)) == (0, ACCOUNT_MAX) == (0, 1000)
-    assert chi_square(accounts, 1001, DRAWS) < 1145  # 1000 degrees of freedom, 0.1 %
+    assert chi_square(accounts, 1001, DRAWS) < 1145  # 1000 degrees of freedom, p = 0.001
 
 
 def test_accounts_that_are_paid_into_are_uniform_with_both_ends(ops: list[BankOp]) -> None:
@@ -46,7 +46,7 @@ def test_accounts_that_are_paid_into_are_uniform_with_both_ends(ops: list[BankOp
 def test_amounts_are_uniform_with_both_ends() -> None:
     amounts = Counter(op.amount for op in draw(seed=6, count=300_000) if op.kind != BALANCE)
     assert (min(amounts), max(amounts)) == (0, AMOUNT_MAX) == (0, 10_000)
-    assert chi_square(amounts, 10_001, amounts.total()) < 10_444  # 10 000 degrees of freedom, 0.1 %
+    assert chi_square(amounts, 10_001, amounts.total()) < 10_444  # 10,000 degrees of freedom, p = 0.001
 
 
 def test_unused_fields_are_zero(ops: list[BankOp]) -> None:
@@ -61,7 +61,7 @@ def test_the_same_seed_draws_the_same_and_another_draws_others() -> None:
 
 
 def test_a_seed_means_the_same_for_ever() -> None:
-    """Recorded runs are replayed by their seed: a change here breaks them."""
+    """Recorded benchmarks are replayed from their seed, so the sequence must not change."""
     assert draw(1, count=4) == [
         BankOp(TRANSFER, 972, 7199, 106),
         BankOp(TRANSFER, 258, 8368, 110),

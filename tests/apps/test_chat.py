@@ -1,4 +1,4 @@
-"""The chat: order, unique ids, bounded rooms, and what followers read."""
+"""Tests for the chat state machine: ordering, deduplication, retention and subscriptions."""
 
 from random import Random
 
@@ -58,7 +58,7 @@ def page(chat: Chat, room: str = "hall", start: int = 0, limit: int = 100) -> Pa
 
 
 def check_room(chat: Chat, room: str = "hall") -> None:
-    """The invariants of a room."""
+    """Assert a room's invariants."""
     row = chat.rooms.get(room)
     kept = [chat.messages.get((room, at)) for at in range(row.kept, row.end)]
     assert sum(map(size_of, kept)) == row.bytes
@@ -113,7 +113,7 @@ def test_a_room_forgets_its_oldest_messages_and_says_from_where_on_it_remembers(
     assert (found.first, found.kept, found.end) == (5, 5, CHAT_ROOM_MESSAGES_MAX + 5)
     assert found.messages[0].body == "message 5"
     check_room(chat)
-    # Its id is free again: whoever sends it so late is not recognized.
+    # An evicted message's ID is no longer deduplicated.
     assert chat.apply(post(0), CLIENT) == Posted(CHAT_ROOM_MESSAGES_MAX + 5)
 
 
@@ -252,7 +252,6 @@ def test_replicas_agree_and_a_snapshot_carries_everything(seed: int) -> None:
 
 @given(st.lists(st.tuples(st.sampled_from("abc"), st.integers(0, 12)), max_size=60))
 def test_a_small_room_keeps_what_the_obvious_code_keeps(said: list[tuple[str, int]]) -> None:
-    """With a limit of five messages a room."""
     limit = chat_module.CHAT_ROOM_MESSAGES_MAX
     chat_module.CHAT_ROOM_MESSAGES_MAX = 5  # type: ignore[misc]
     try:

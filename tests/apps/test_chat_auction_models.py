@@ -1,4 +1,4 @@
-"""The checker on chats and auctions: true histories pass, false ones do not, and it agrees with the applications."""
+"""Tests for the chat and auction checker models, using handwritten and generated histories."""
 
 from collections.abc import Callable
 from random import Random
@@ -47,7 +47,7 @@ from paxos_twisted.cli.check_history import check_recorded
 from paxos_twisted.statemachine.application import Application
 
 Row = tuple[Any, Any, int, int]
-"""Operation, answer (None: unknown), call, end."""
+"""An (operation, result or None if unknown, invocation time, completion time) tuple."""
 
 
 def recorded(rows: list[Row]) -> Recorder[Any, Any]:
@@ -246,7 +246,7 @@ def test_histories_survive_their_files(name: str, rows: list[Row], tmp_path: Any
     )
 
 
-# --- Histories of true runs
+# Generated histories
 
 
 def draw_chat(rng: Random) -> ChatOp:
@@ -268,11 +268,11 @@ def draw_auction(rng: Random) -> AuctionOp:
 
 
 def a_run(rng: Random, application: Application, draw: Callable[[Random], Any], before: int = 0) -> list[Row]:
-    """What clients see of a run in which each operation takes effect somewhere between its call and its end."""
+    """Generate a linearizable history that starts after `prior_ops` unrecorded operations."""
     rows: list[Row] = []
     for number in range(before + 40):
         op = draw(rng)
-        if number < before and isinstance(op, Post):  # the ids of a history are new
+        if number < before and isinstance(op, Post):  # The model assumes that the history's message IDs are new.
             op = msgspec.structs.replace(op, id=(100 + number).to_bytes(16, "big"))
         result = application.apply(application.stamp(op, 1000 + number + rng.randrange(-2, 3)), 0)
         for close in application.due(1000 + number):
@@ -298,7 +298,6 @@ def test_true_runs_pass(name: str, before: int, seed: int) -> None:
 @given(seed=st.integers(0, 2**32))
 @settings(max_examples=60, deadline=None)
 def test_a_bid_that_is_said_to_have_succeeded_and_is_gone_is_found(seed: int) -> None:
-    """An acknowledged bid of 100 that nobody sees afterwards, in an otherwise true run."""
     rng = Random(seed)
     rows = [row for row in a_run(rng, AuctionHouse(), draw_auction) if not isinstance(row[0], Auctions)]
     last = max(end for *_, end in rows)
@@ -317,7 +316,7 @@ def test_a_bid_that_is_said_to_have_succeeded_and_is_gone_is_found(seed: int) ->
 
 
 class Unranked(AuctionModel):
-    """The same, without a word on which order alone is possible."""
+    """An auction model without the ranking optimization."""
 
     def rank(self, op: AuctionOp, result: Any) -> int | None:
         return None
@@ -327,7 +326,7 @@ class Unranked(AuctionModel):
 @given(seed=st.integers(0, 2**32))
 @settings(max_examples=150, deadline=None)
 def test_the_order_of_bids_shortens_the_search_and_changes_no_verdict(before: int, seed: int) -> None:
-    """Some of these histories are false: an operation is said to have been at another time."""
+    """Randomly moving operations in time makes some of the histories invalid."""
     rng = Random(seed)
     rows = a_run(rng, AuctionHouse(), draw_auction, before)
     for _ in range(rng.randrange(3)):
@@ -353,7 +352,7 @@ def test_a_low_bid_may_follow_a_high_one_where_the_auction_was_opened_again(befo
 
 
 def test_hundreds_of_bids_that_wait_at_once_are_decided() -> None:
-    """As behind a primary that was cut off: 400 questions, answered in another order than they were asked."""
+    """Model a partitioned primary, after which 400 queued requests complete out of order."""
     rng, house = Random(1), AuctionHouse()
     house.apply(Start("vase", 0, 1), 0)
     ops: list[AuctionOp] = []

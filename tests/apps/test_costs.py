@@ -1,4 +1,4 @@
-"""What an operation does is bounded by its price, whatever the state holds; and what is derived follows the state."""
+"""Tests that cost estimates bound the actual work, and that derived indexes survive snapshots."""
 
 import sys
 from collections.abc import Callable, Iterator
@@ -19,7 +19,7 @@ from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, digest_of, pieces_of
 
 STEPS_PER_PRICE = 400
-"""Lines of Python that an operation may execute for each unit of its price: some 10 µs."""
+"""The number of traced Python steps allowed per unit of cost (about 10 µs)."""
 
 
 class Steps:
@@ -28,7 +28,7 @@ class Steps:
 
 @contextmanager
 def counted() -> Iterator[Steps]:
-    """Count the lines that are executed: unlike time, the same on every machine and however busy it is."""
+    """Count executed lines, which unlike elapsed time do not depend on the host or its load."""
     steps = Steps()
 
     def trace(frame: Any, event: str, argument: Any) -> Any:

@@ -1,4 +1,4 @@
-"""What `apply` runs uses nothing that differs between machines or versions of Python."""
+"""Static checks that state machines avoid features that vary between hosts or Python versions."""
 
 import ast
 from collections.abc import Iterator
@@ -21,26 +21,26 @@ LETTERS = {
     *("isprintable", "isalpha", "isalnum", "isdecimal", "isdigit", "isidentifier", "islower", "isnumeric", "isspace"),
     *("istitle", "isupper", "lower", "upper", "title", "capitalize", "casefold", "swapcase", "split", "strip"),
 }
-"""Methods of str that look into the Unicode tables of the Python that runs."""
+"""String methods whose results depend on the interpreter's Unicode version."""
 CALLS = {"repr", "ascii", "hash", "id", "float", "open", "print", "set", "frozenset", "format"}
 IMPORTS = {"time", "datetime", "random", "secrets", "unicodedata", "locale", "os", "sys", "re", "math", "traceback"}
 OUTSIDE = {"op_name", "wrong_rows"}
-"""Functions whose results are no part of the state."""
+"""Functions whose results do not affect the replicated state."""
 ALLOWED = {
-    ("apps/names.py", "frozenset"),  # nobody asks for its order
-    ("apps/bank/state_machine.py", "set"),  # of numbers, and nobody asks for its order
-    ("apps/bank/state_machine.py", "frozenset"),  # the same
-    ("apps/bank/state_machine.py", "text"),  # the names of rights: with numbers …
-    ("apps/kv/state_machine.py", "text"),  # … and with keys, as they are
-    ("statemachine/replicated_state.py", "text"),  # of assertions
+    ("apps/names.py", "frozenset"),  # Used only for membership tests.
+    ("apps/bank/state_machine.py", "set"),  # Sets of integers, whose order does not matter.
+    ("apps/bank/state_machine.py", "frozenset"),
+    ("apps/bank/state_machine.py", "text"),  # Permission names built from integers.
+    ("apps/kv/state_machine.py", "text"),  # Permission names built from unmodified keys.
+    ("statemachine/replicated_state.py", "text"),  # Assertion messages.
 }
 
 
 def doubts(tree: ast.AST) -> Iterator[str]:
-    """What may differ."""
+    """Yield the name of each potentially nondeterministic construct in `tree`."""
     for node in ast.iter_child_nodes(tree):
         if isinstance(node, ast.Raise) or (isinstance(node, ast.FunctionDef) and node.name in OUTSIDE):
-            continue  # the texts of exceptions are for the log
+            continue  # Exception messages are only logged.
         if isinstance(node, ast.Attribute) and node.attr in LETTERS:
             yield node.attr
         elif isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id in CALLS:
@@ -63,11 +63,11 @@ def test_nothing_in_it_depends_on_the_machine(module: str) -> None:
 
 
 LEAVES = (inspect.IntType, inspect.StrType, inspect.BytesType, inspect.BoolType, inspect.NoneType, inspect.LiteralType)
-"""No fractions, and nothing of a type that the client chooses."""
+"""The scalar types allowed in operations. Floats and untyped values are excluded."""
 
 
 def depth(kind: inspect.Type, above: tuple[Any, ...] = ()) -> int:
-    """How deeply values of this type can be nested."""
+    """Return the maximum nesting depth of a type's values."""
     if isinstance(kind, LEAVES):
         return 0
     inner: list[inspect.Type]
@@ -85,7 +85,7 @@ def depth(kind: inspect.Type, above: tuple[Any, ...] = ()) -> int:
 
 @pytest.mark.parametrize("name", APPLICATIONS)
 def test_no_client_can_ask_for_something_so_deep_that_a_stack_ends(name: str) -> None:
-    """That would end the nodes, as stacks are not equally deep everywhere."""
+    """A stack overflow must stop the node, because it would occur at different depths on different replicas."""
     application = APPLICATIONS[name].state_machine()
     assert depth(inspect.type_info(application.op_type)) <= 3
     if application.series_type is not None:

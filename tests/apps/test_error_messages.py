@@ -1,4 +1,4 @@
-"""Codes become sentences, and only outside of the replicated state."""
+"""Tests for application error messages and name validation."""
 
 from typing import Any
 
@@ -16,7 +16,7 @@ from paxos_twisted.apps.names import is_name
 from paxos_twisted.statemachine.application import Application
 
 ID = bytes(16)
-SHAKING_FACE = "\U0001fae8"  # Unicode 15: Python 3.11 does not know it, Python 3.12 does
+SHAKING_FACE = "\U0001fae8"  # Unicode 15, which requires Python 3.12.
 
 REFUSALS: list[tuple[Application, Any, list[Any], str]] = [
     (Bank(), bank_refusal, [BankOp(9, 1)], "unknown operation 9"),

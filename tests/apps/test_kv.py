@@ -1,4 +1,4 @@
-"""The key-value store against a dictionary, its limits, its codec, and its lists after snapshots."""
+"""Tests for the key-value state machine: semantics, limits, encodings and snapshots."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -51,7 +51,7 @@ OPS = st.one_of(
 
 
 def expected(held: dict[str, bytes], op: KvOp) -> KvResult:
-    """The store by the plainest code."""
+    """Apply `op` to a plain dictionary and return the result that the store should give."""
     if isinstance(op, List):
         keys = [key for key in sorted(held) if key.startswith(op.prefix) and key > op.after]
         shown = keys[: op.limit]
@@ -90,7 +90,7 @@ def test_it_behaves_like_a_dictionary(ops: list[KvOp]) -> None:
 @settings(max_examples=100, deadline=None)
 @given(st.lists(OPS, max_size=30), st.lists(OPS, max_size=30))
 def test_a_replica_from_a_snapshot_goes_on_in_the_same_way(before: list[KvOp], after: list[KvOp]) -> None:
-    """Lists, too: the order of the keys is no part of the snapshot, and the other replica had one already."""
+    """Installing the snapshot must also replace the key order that the replica's earlier listing built."""
 
     def commands(ops: Sequence[KvOp], first: int) -> list[Command[Any]]:
         return [Command(ClientId(1), -1, first + at, 1, op) for at, op in enumerate(ops)]
@@ -209,7 +209,7 @@ def test_answers_survive_the_wire_and_histories(result: KvResult) -> None:
 
 
 def test_wire_format_is_fixed() -> None:
-    """The bytes of docs/wire.md. Nodes of several versions speak to each other: a change here breaks them."""
+    """These encodings are documented in docs/wire.md. Changing them breaks mixed-version clusters."""
     pairs = [
         (Get("a"), "9200a161"),
         (Put("a", b"1"), "9301a161c40131"),

@@ -1,4 +1,4 @@
-"""The checker's view of the key-value store: true histories pass, false ones do not, lists are one operation."""
+"""Tests for the key-value checker model, including the atomicity of listings."""
 
 from random import Random
 
@@ -31,7 +31,7 @@ from paxos_twisted.checker.verdict import Outcome
 from paxos_twisted.cli.check_history import check_recorded
 
 Row = tuple[KvOp, KvResult | None, int, int]
-"""Operation, answer (None: unknown), call, end."""
+"""An (operation, result or None if unknown, invocation time, completion time) tuple."""
 
 A, B = b"A", b"B"
 
@@ -164,7 +164,7 @@ def test_the_explanation_reads_like_the_client() -> None:
 
 
 def drawn(rng: Random, clients: int, steps: int) -> History[KvOp, KvResult]:
-    """A true history: each operation takes effect at a random moment between its call and its end."""
+    """Generate a linearizable history, applying each operation between its invocation and its completion."""
     store = KeyValueStore()
     made: History[KvOp, KvResult] = History()
     keys = ["a", "b", "c/1", "c/2"]

@@ -1,4 +1,4 @@
-"""The bench of the key-value store draws what its options say, and the same again for the same seed."""
+"""Tests for the distribution and reproducibility of the key-value workload."""
 
 from collections import Counter
 from typing import Any
@@ -45,7 +45,8 @@ def test_uniform_keys_are_all_drawn_alike() -> None:
     counts = keys_of(draw())
     assert counts.keys() == {f"k{number}" for number in range(100)}
     expected = DRAWS / 100
-    assert sum((count - expected) ** 2 / expected for count in counts.values()) < 149  # 99 degrees of freedom, 0.1 %
+    # 99 degrees of freedom, p = 0.001
+    assert sum((count - expected) ** 2 / expected for count in counts.values()) < 149
 
 
 def test_zipf_keys_follow_the_law() -> None:
@@ -89,7 +90,7 @@ def test_the_same_seed_draws_the_same_and_clients_differ() -> None:
 
 
 def test_a_seed_means_the_same_for_ever() -> None:
-    """Recorded runs are replayed by their seed: a change here breaks them."""
+    """Recorded benchmarks are replayed from their seed, so the sequence must not change."""
     assert draw(count=4, distribution="zipf") == FIRST
 
 

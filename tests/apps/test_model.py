@@ -1,4 +1,4 @@
-"""The state machine and the rules of each application, which are written apart, say the same."""
+"""Tests that each application's independently written checker model agrees with its state machine."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""One recorded log of each application has one outcome under every Python that we support and that is here."""
+"""Tests that replaying the recorded logs gives identical results on every supported Python that is installed."""
 
 import json
 import os
@@ -16,17 +16,17 @@ from tests.apps import recorded
 SUPPORTED = ("3.11", "3.12", "3.13", "3.14")
 THIS = f"{sys.version_info.major}.{sys.version_info.minor}"
 PACKAGES = Path(sys.prefix) / "other-pythons"
-"""Where msgspec is put for Pythons that have none: all that the replicated state needs besides the standard library."""
+"""The directory in which msgspec, the state machines' only dependency, is installed for other interpreters."""
 
 
 def python(version: str) -> str | None:
-    """A Python of this version: on the PATH, or made by pyenv."""
+    """Return the path of an interpreter from pyenv or `PATH`, or None."""
     made = sorted(Path.home().glob(f".pyenv/versions/{version}.*/bin/python"))
     return str(made[-1]) if made else shutil.which(f"python{version}")
 
 
 def outcomes(program: str, packages: Path) -> dict[str, dict[str, str]] | None:
-    """What the logs come to under a Python; None: it has no msgspec."""
+    """Return the replay digests computed by `interpreter`, or None if it cannot import msgspec."""
     environment = os.environ | {"PYTHONPATH": str(packages), "PYTHONDONTWRITEBYTECODE": "1"}
     if subprocess.run([program, "-c", "import msgspec"], env=environment, capture_output=True, check=False).returncode:
         return None
@@ -61,7 +61,6 @@ def test_replicas_under_two_versions_of_python_do_not_differ(version: str, expec
 
 
 def test_the_logs_are_hostile() -> None:
-    """They hold what has divided replicas before, or could."""
     bodies = {name: recorded.body(name) for name in WITH_PROGRAM}
     for name in ("kv", "chat", "auction"):
         assert all(letter.encode() in bodies[name] for letter in recorded.NEW_LETTERS)

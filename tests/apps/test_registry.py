@@ -1,6 +1,6 @@
-"""The application of docs/new-application.md, taken from the page: found by its path, simulated, and judged.
+"""Tests for loading custom applications, using the example from docs/new-application.md.
 
-`tests/test_doc_examples.py` types the page's commands, which run it in a real cluster with its client.
+`tests/test_doc_examples.py` runs the same example on a real cluster.
 """
 
 import gzip
@@ -49,7 +49,7 @@ def test_it_runs_in_the_simulator(counter: App, engine: str) -> None:
 
 
 def told(counter: App, totals: list[int]) -> History[Any, Any]:
-    """One client adds 1 to a counter, time after time, and is told these totals."""
+    """Build a history in which one client repeatedly increments a counter and receives `totals`."""
     history: History[Any, Any] = History()
     for seq, total in enumerate(totals, 1):
         op = counter.rules().read_op(b'{"kind": "add", "name": "visits"}')

@@ -1,4 +1,4 @@
-"""A socket for sessions that are tested without a network."""
+"""A fake socket for testing sessions without a network."""
 
 import socket
 
@@ -6,14 +6,14 @@ import pytest
 
 
 class FakeSocket:
-    """Keeps what is sent, and gives what the test lets arrive."""
+    """A socket that records sent data and returns scripted chunks from `recv`."""
 
     def __init__(self) -> None:
         self.sent = b""
         self.arriving: list[bytes] = []
 
     def setsockopt(self, *option: int) -> None:
-        """Sockets of sessions have options."""
+        """Ignore socket options."""
 
     def sendall(self, data: bytes) -> None:
         self.sent += data
@@ -23,7 +23,7 @@ class FakeSocket:
 
 
 def plug(monkeypatch: pytest.MonkeyPatch) -> FakeSocket:
-    """Let the next sessions dial this socket."""
+    """Make `socket.create_connection` return a fake socket, and return that socket."""
     fake = FakeSocket()
     monkeypatch.setattr(socket, "create_connection", lambda *_, **__: fake)
     return fake

@@ -1,4 +1,4 @@
-"""The two functions of a protocol, used without a connection."""
+"""Helpers for testing a `Codec` without a connection."""
 
 from typing import NamedTuple
 
@@ -9,10 +9,10 @@ from benchmarks.load_loop import Wire
 
 
 class Taken(NamedTuple):
-    """What `take` found."""
+    """The output of `Codec.parse`."""
 
     numbers: list[int]
-    """Of answered requests."""
+    """IDs of the requests that received replies."""
     rest: bytes
     owed: bytes
 
@@ -20,14 +20,14 @@ class Taken(NamedTuple):
 def written(
     wire: Wire, head: bytes, bodies: list[bytes], first: int, count: int, turn: int = 0, open_: int = 1
 ) -> bytes:
-    """The bytes of `count` requests."""
+    """Encode `count` requests and return their bytes."""
     out = np.zeros(100_000, np.uint8)
     end = wire.write(out, 3, table([head])[0], ragged(bodies), first, count, turn, open_)
     return out[3:end].tobytes()
 
 
 def taken(wire: Wire, data: bytes) -> Taken | None:
-    """What the answers in `data` say; None: one refuses."""
+    """Parse the replies in `data`, or return None if one of them is an error."""
     numbers, owed = np.zeros(100, np.int64), np.zeros(100, np.uint8)
     room = np.frombuffer(data + bytes(64), np.uint8)
     count, used, owing = wire.take(room, len(data), numbers, owed, 0)

@@ -1,4 +1,4 @@
-"""The loop around the client libraries of other systems ends, also when their writes do not succeed."""
+"""Tests for the write loop that drives third-party client libraries."""
 
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

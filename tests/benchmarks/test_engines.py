@@ -1,4 +1,4 @@
-"""The comparison of engines: sites, round trips, and what theory expects at each site."""
+"""Tests for the wide-area latency model of the engine benchmark."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The closed loop, with an echo at the other end of a pair of sockets; and what an outage is."""
+"""Tests for the closed-loop load generator, outage gaps and resource usage."""
 
 import socket
 import threading
@@ -18,7 +18,7 @@ NO = 0x6E6F6E6F
 
 @compiled
 def write_numbers(out: Bytes, at: int, _: Bytes, bodies: Bytes, first: int, count: int, turn: int, __: int) -> int:
-    """Every request is its number."""
+    """Encode each request as its ID."""
     for number in range(first, first + count):
         put_number(out, at, number)
         at += 4
@@ -27,7 +27,7 @@ def write_numbers(out: Bytes, at: int, _: Bytes, bodies: Bytes, first: int, coun
 
 @compiled
 def take_numbers(data: Bytes, end: int, numbers: Numbers, owed: Bytes, owing: int) -> tuple[int, int, int]:
-    """And so is every answer, which we thank for."""
+    """Parse each reply as a request ID, and queue an acknowledgment for it."""
     answers = at = 0
     while end - at >= 4:
         if number_at(data, at) == NO:
@@ -39,7 +39,7 @@ def take_numbers(data: Bytes, end: int, numbers: Numbers, owed: Bytes, owing: in
 
 
 class EchoSession(Session):
-    """Talks to an `Echo`."""
+    """A session with an `EchoServer`."""
 
     wire = Wire(write_numbers, take_numbers)
 
@@ -51,7 +51,7 @@ class EchoSession(Session):
 
 
 class Echo:
-    """Listens, and gives back what it gets, until it has had enough."""
+    """A server that echoes requests, and optionally disconnects after a number of replies."""
 
     def __init__(self) -> None:
         self.listener = socket.create_server(("127.0.0.1", 0))
@@ -72,7 +72,7 @@ class Echo:
         answered = 0
         with end:
             end.sendall(b"!")
-            while data := end.recv(4096):  # always whole numbers, few as there are at a time
+            while data := end.recv(4096):  # The writes are small enough that an ID is never split across reads.
                 self.heard.append(data)
                 data = data.replace(b"++++", b"")
                 if self.answers_max is not None and answered + len(data) // 4 > self.answers_max:
@@ -84,7 +84,7 @@ class Echo:
 
 @pytest.fixture
 def echo() -> Iterator[Echo]:
-    """An echo whose threads end with their connections."""
+    """Yield an echo server, and check that its threads exit afterward."""
     made = Echo()
     yield made
     made.listener.close()
@@ -94,7 +94,7 @@ def echo() -> Iterator[Echo]:
 
 
 def numbers(*values: int) -> bytes:
-    """As they travel."""
+    """Encode values as big-endian 32-bit integers."""
     return b"".join(value.to_bytes(4, "big") for value in values)
 
 
@@ -158,7 +158,7 @@ def test_gap(answered_at: list[float], expected: float) -> None:
 
 def test_usage_of_a_process_that_does_not_live_is_an_error() -> None:
     with pytest.raises(OSError):
-        usage_of([2**22 + 1])  # above the highest process id that Linux gives
+        usage_of([2**22 + 1])  # Above the maximum PID on Linux.
 
 
 def test_usage_of_nobody_is_nothing() -> None:

@@ -1,4 +1,4 @@
-"""A benchmark refuses what would measure nothing, before it starts a cluster."""
+"""Tests for the validation of benchmark options."""
 
 import pytest
 from click.testing import CliRunner

@@ -1,4 +1,4 @@
-"""Ratios are taken within a turn, so a slow moment of the machine does not count."""
+"""Tests for the paired comparison and the baseline server."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""What the plots of a comparison show."""
+"""Tests for the selection of data in benchmark plots."""
 
 from benchmarks.load import Load
 from benchmarks.measure import Measurement, Results

@@ -1,4 +1,4 @@
-"""Tables from results, and which systems are taken."""
+"""Tests for benchmark tables and system selection."""
 
 import click
 import msgspec
@@ -28,7 +28,7 @@ def run(system: str, load: Load, throughput: float, server_us: float = 10.0) -> 
 
 @pytest.fixture
 def results() -> Results:
-    """Two systems, two loads, two sizes of values for the one that has them."""
+    """Return results for two systems and two workloads, with a second value size for etcd."""
     small, many, large = Load(64, 1), Load(8, 32), Load(64, 1, 4096)
     return Results(
         setting=["a machine"],

@@ -1,4 +1,4 @@
-"""A change of leader ends a load, and not the whole benchmark."""
+"""Tests for retrying failed measurements."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from benchmarks.retry import TIMES_MAX, once_more_if_broken_off
 
 
 class Load:
-    """Is broken off so many times."""
+    """A measurement that fails a given number of times before it succeeds."""
 
     def __init__(self, failures: int) -> None:
         self.failures = failures

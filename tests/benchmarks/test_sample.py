@@ -1,4 +1,4 @@
-"""Percentiles, medians with their spread, and how they are written."""
+"""Tests for percentiles, summaries and number formatting."""
 
 import pytest
 from hypothesis import given

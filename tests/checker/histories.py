@@ -1,4 +1,4 @@
-"""Histories for the checker's tests: written by hand, drawn from true runs, and judged by a slow, obvious checker."""
+"""Test helpers that build, generate and mutate bank histories, and a brute-force reference checker."""
 
 import random
 from collections.abc import Mapping, Sequence
@@ -21,12 +21,15 @@ BankHistory = History[BankOp, BankResult]
 KINDS = (BALANCE, DEPOSIT, WITHDRAW, TRANSFER)
 
 Row = tuple[str, str, int, int]
-"""Operation, end, time of the call, time of the end. "deposit 1 5", "5"; "transfer 1 2 5", "0 5"; refused: "refused 3"
-(the balance); "unknown", "fail", or "open" for an operation that nobody ever heard of again."""
+"""An operation as `(request, outcome, invocation time, completion time)`.
+
+A request looks like "deposit 1 5" or "transfer 1 2 5". The outcome is the resulting balances ("5", "0 5"), a rejection
+with the balance ("rejected 3"), "unknown", "fail", or "open" for an operation that never completes.
+"""
 
 
 def history(*rows: Row) -> BankHistory:
-    """A history of one client per row: row i is request 1 of client i."""
+    """Build a history in which row i is request 1 of client i."""
     made = BankHistory()
     events = []
     for client, (text, end, call, stop) in enumerate(rows):
@@ -47,9 +50,11 @@ def history(*rows: Row) -> BankHistory:
 
 
 def brute_force(history: BankHistory, start: Mapping[int, int] | None = None) -> bool:
-    """Try every choice among the unknown operations, in every order that time allows. For tiny histories only.
+    """Decide linearizability by trying every subset of unknown operations in every order that real time allows.
 
-    `start`: what the accounts hold at the beginning, nothing by default.
+    Args:
+        history: The history, which must be very small.
+        start: The initial balances. Accounts are empty by default.
     """
     balances = start or {}
     operations = history.operations
@@ -95,10 +100,10 @@ def run(
     outstanding: int = 1,
     kinds: Sequence[int] = KINDS,
 ) -> BankHistory:
-    """A history of a true bank: each operation takes effect at one instant between its call and its answer.
+    """Generate a linearizable history by applying each operation to a real bank while it is in flight.
 
-    `unknown` and `fail` are shares of the operations. An unknown one takes effect before the client gives up, at any
-    time later, or never.
+    `unknown` and `fail` are the fractions of operations with those outcomes. An unknown operation takes effect
+    immediately, later or never.
     """
     bank = Bank()
     history = BankHistory()
@@ -146,7 +151,7 @@ def run(
 
 
 def mutate(rng: random.Random, history: BankHistory) -> bool:
-    """Falsify the balance in one answer. Returns False when there is none."""
+    """Corrupt the balance in one random result. Return False if the history has no results."""
     answered = [operation for operation in history.operations if operation.result is not None]
     if not answered:
         return False

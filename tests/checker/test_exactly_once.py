@@ -1,4 +1,4 @@
-"""The cheap check: answers must fit their requests."""
+"""Tests for the validation of individual results."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""History files: what is read, what is refused and where, and the recorder."""
+"""Tests for recording, reading and writing histories."""
 
 import random
 from pathlib import Path

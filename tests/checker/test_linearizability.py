@@ -1,4 +1,4 @@
-"""The checker against histories whose verdict is known, and against one that tries everything."""
+"""Tests of the linearizability checker against known verdicts and a brute-force reference."""
 
 import random
 import time
@@ -16,7 +16,7 @@ from paxos_twisted.checker.verdict import Outcome, Verdict
 from tests.checker.histories import BankHistory, Row, brute_force, history, mutate, run
 
 SEEDS = st.integers(0, 2**32 - 1)
-"""A run is too long for hypothesis to draw each of its choices."""
+"""Seeds for generated histories, which involve too many choices for Hypothesis to draw individually."""
 
 OK, VIOLATION, UNKNOWN = Outcome.OK, Outcome.VIOLATION, Outcome.UNKNOWN
 
@@ -286,7 +286,7 @@ class TestBudget:
 
 
 class TestUsedCluster:
-    """The accounts may hold anything when the history begins."""
+    """Histories whose accounts can start with any balance."""
 
     @pytest.mark.parametrize(
         ("want", "rows"),
@@ -324,7 +324,7 @@ class TestUsedCluster:
         made = run(random.Random(seed), operations=60, processes=4, accounts=3, amount_max=5, unknown=0.1)
         first = made.operations[len(made.operations) // 2].call
         tail = BankHistory()
-        # Requests of before that were still open have an unknown effect on the end: they are part of it, unanswered.
+        # Earlier requests that are still in flight can affect the suffix, so include them without responses.
         for operation in made.operations:
             if operation.outcome != "ok" or operation.end is None or operation.end >= first:
                 tail.invoke(operation.process, operation.client, operation.seq, operation.op, operation.call)
@@ -351,7 +351,7 @@ TINY = st.fixed_dictionaries(
 
 @st.composite
 def any_row(draw: st.DrawFn, accounts: int) -> Row:
-    """Any operation on accounts from 1 on with any end, also one that no bank would give."""
+    """Generate an arbitrary operation and outcome, including outcomes that a correct bank cannot produce."""
     account, to, amount = draw(st.integers(1, accounts)), draw(st.integers(1, accounts)), draw(st.integers(1, 2))
     kind = draw(st.sampled_from(["balance", "deposit", "withdraw", "transfer"]))
     text = {"balance": f"balance {account}", "transfer": f"transfer {account} {to} {amount}"}.get(

@@ -1,4 +1,4 @@
-"""The search with models other than the bank: a register whose writes say nothing, and a map of such registers."""
+"""Tests of the search with a register model, whose writes reveal nothing about the previous state."""
 
 import random
 from collections.abc import Hashable, Sequence
@@ -13,13 +13,13 @@ from paxos_twisted.checker.linearizability import check_linearizable
 from paxos_twisted.checker.verdict import Outcome
 
 RegisterOp = tuple[str, str, int]
-"""("read", key, 0), ("write", key, value), ("swap", "a", 0): exchanges a and b."""
+"""`("read", key, 0)`, `("write", key, value)`, or `("swap", "a", 0)` to exchange registers a and b."""
 
 RegisterHistory = History[RegisterOp, int]
 
 
 class Registers:
-    """Registers a and b, 0 at first. Writes answer -1, reads the value, the exchange what a held."""
+    """A model of registers a and b, initially 0. Writes return -1, and a swap returns the old value of a."""
 
     name = "registers"
 
@@ -44,7 +44,7 @@ class Registers:
 
 
 def judge(made: RegisterHistory) -> bool:
-    """Try every order of every choice."""
+    """Decide linearizability by trying every subset of unknown operations in every order."""
     operations = made.operations
     place = {event: at for at, event in enumerate(made.events())}
     must = [i for i, operation in enumerate(operations) if operation.outcome == "ok"]
@@ -75,7 +75,7 @@ def _is_true(steps: list[tuple[RegisterOp, int | None]]) -> bool:
 
 
 def draw_history(rng: random.Random) -> RegisterHistory:
-    """Random calls, answers and results: about half of these histories are linearizable."""
+    """Generate five operations with random timing and results, which may or may not be linearizable."""
     made: RegisterHistory = History()
     running: list[tuple[int, RegisterOp]] = []
     time = started = 0
@@ -104,7 +104,7 @@ def test_registers_agree_with_brute_force(seed: int) -> None:
 
 
 def test_a_write_that_changes_nothing_now_may_be_needed_later() -> None:
-    """Reads may be placed as soon as they fit, writes may not, also when they write what is there already."""
+    """Unlike a read, a write of the current value may be needed later."""
     made: RegisterHistory = History()
     made.invoke(1, 1, 1, ("write", "a", 0), 0)
     made.invoke(2, 2, 1, ("write", "a", 1), 1)
@@ -126,7 +126,7 @@ def test_a_write_that_overlaps_everything_can_be_seen_in_the_middle() -> None:
 
 
 def test_registers_that_can_be_judged_alone_are_decided_by_their_parts() -> None:
-    """30 unseen writes of different values: only trying all choices would do, unless one key is judged at a time."""
+    """The checker must reach a verdict without enumerating all subsets of the 30 writes."""
     made: RegisterHistory = History()
     for client in range(30):
         made.invoke(client, client, 1, ("write", "a", client + 1), 0)

@@ -1,4 +1,4 @@
-"""`check-history` as it is typed: exit codes, tables, JSON."""
+"""Tests for the exit codes and output of `paxosctl check-history`."""
 
 import json
 from pathlib import Path
@@ -53,7 +53,7 @@ def test_the_exit_code_says_the_verdict(tmp_path: Path, rows: list[Row], code: i
 
 
 def test_a_cluster_that_was_in_use_before_is_named_as_the_likely_reason(tmp_path: Path) -> None:
-    """The first answer shows money that nobody in this history has paid in."""
+    """The first read returns a balance that no operation in the history deposited."""
     path = save(tmp_path, [("balance 1", "7", 0, 1), ("deposit 1 5", "12", 2, 3)])
     result = invoke(path)
     assert result.exit_code == 3

@@ -1,4 +1,4 @@
-"""What every command of paxosctl and paxoscluster does: with any terminal, into a file, and when it is interrupted."""
+"""Tests for `paxosctl` terminal handling, exit codes and argument validation."""
 
 import os
 import signal
@@ -28,19 +28,19 @@ TEXT = "✓ ★ node 1 leads … Zoë 猫"
 
 @click.group(cls=Program)
 def cli() -> None:
-    """Some program."""
+    """Run the test program."""
 
 
 @cli.command()
 def write() -> None:
-    """Signs that not every terminal has."""
+    """Print symbols that some terminals cannot encode."""
     Console().print(TEXT)
     click.echo(TEXT, err=True)
 
 
 @cli.command()
 def wait() -> None:
-    """Ctrl-C comes."""
+    """Simulate Ctrl-C."""
     raise KeyboardInterrupt
 
 
@@ -58,7 +58,7 @@ def test_an_interrupted_command_says_so_and_has_an_exit_code_of_its_own() -> Non
 
 @pytest.fixture
 def config(tmp_path: Path) -> Path:
-    """A configuration whose nodes are all dead."""
+    """Generate a configuration whose nodes are not running."""
     path = tmp_path / "cluster.yml"
     assert CliRunner().invoke(main.cli, ["config", "make", "--cluster", "test", "--out", str(path)]).exit_code == 0
     return path
@@ -116,7 +116,7 @@ def test_in_a_file_each_look_is_a_table_of_its_own(config: Path, tmp_path: Path)
 
 
 def test_members_of_two_clusters_are_never_joined(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever came second would lose its data."""
+    """Merging them would discard one cluster's data."""
     members = [MemberStatus(node, "") for node in (1, 2, 3)]
     rescued = status(3, epoch=1, rescue="2026-12-22 10:00:00 UTC 5f", members=members[2:])
     statuses = cluster(n1=status(1, members=members), n3=rescued)
@@ -188,7 +188,7 @@ def test_the_second_step_of_a_change_looks_at_the_nodes_again(
 
 
 def test_a_new_member_must_be_reached_where_the_others_will_look_for_it() -> None:
-    """Its file may be right, and a firewall wrong."""
+    """A firewall may block the peer port even if the configuration is correct."""
     with socket.create_server(("127.0.0.1", 0)) as port:
         old, new = MemberStatus(1, f"127.0.0.1:{port.getsockname()[1]}", ""), MemberStatus(2, "127.0.0.1:1", "")
         member_commands._check_addresses([old, new], [old, new])

@@ -1,4 +1,4 @@
-"""paxosctl without a cluster: configurations are made and checked, first starts prepared, mistakes named."""
+"""Tests for `paxosctl` behavior that needs no running cluster."""
 
 import json
 from pathlib import Path
@@ -20,7 +20,7 @@ def call(*words: object, env: dict[str, str | None] | None = None) -> Result:
 
 @pytest.fixture
 def config(tmp_path: Path) -> Path:
-    """A configuration with certificates, as `config make --out` writes it."""
+    """Generate a configuration and its certificates."""
     path = tmp_path / "cluster.yml"
     assert call("config", "make", "--out", path).exit_code == 0
     return path
@@ -116,7 +116,7 @@ def test_the_configuration_is_found(config: Path, monkeypatch: pytest.MonkeyPatc
     words = ["-c", config] if form == "option" else []
     env: dict[str, str | None] = {"PAXOS_CONFIG": str(config)} if form == "environment" else {}
     done = call(*words, "leader", env=env)
-    assert done.exit_code == 4  # it was found, but nobody runs
+    assert done.exit_code == 4  # The configuration was found, but no node is running.
     assert "nobody leads" in done.stderr
 
 
@@ -131,7 +131,7 @@ def test_an_engine_without_leaders_has_none_to_show_or_to_kill(tmp_path: Path) -
 
 
 def test_a_cluster_that_does_not_run_is_shown_and_judged_as_such(config: Path) -> None:
-    # At the usual address somebody's cluster may run just now.
+    # Another cluster may be running on the default address.
     config.write_text(config.read_text().replace("127.0.0.1", "127.77.0.1"))
     shown = call("-c", config, "status")
     assert shown.exit_code == 4
@@ -145,7 +145,7 @@ def test_a_cluster_that_does_not_run_is_shown_and_judged_as_such(config: Path) -
 
 
 def test_a_node_is_not_asked_to_log_itself_out(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """cluster.yml may still name it, and the thief at its address would say that it is done."""
+    """An attacker at that node's address could falsely acknowledge the revocation."""
     asked: list[int] = []
     monkeypatch.setattr(NodeApi, "order", lambda api, *order: asked.append(api.node))
     assert call("-c", config, "users", "log-out", "node-1").exit_code == 0

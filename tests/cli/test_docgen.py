@@ -1,4 +1,4 @@
-"""docs/wire.md lists the messages as they are."""
+"""Tests for the generated wire protocol reference."""
 
 import pytest
 

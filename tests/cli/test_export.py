@@ -1,4 +1,4 @@
-"""What an application holds can be written as lines of JSON, and read back."""
+"""Tests for JSON Lines export and import."""
 
 import json
 from pathlib import Path

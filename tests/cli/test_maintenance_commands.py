@@ -1,4 +1,4 @@
-"""Changes of members, backups, archives and rescues, while nodes start, die, or are not what the file says."""
+"""Tests for membership, backup and recovery commands with starting, failed or misconfigured nodes."""
 
 from collections.abc import Mapping
 from io import BytesIO
@@ -38,16 +38,16 @@ def member(node: int, port: int = 7100) -> MemberStatus:
 
 
 class Nodes:
-    """Stands in for the pages of all nodes. The file names nodes 1 to 3."""
+    """A fake admin API for all nodes. The configuration lists nodes 1 to 3."""
 
     def __init__(self, config: Path) -> None:
         self.config = config
         self.at: dict[str, NodeStatus] = {}
         self.orders: list[list[MemberStatus]] = []
         self.dies_at: dict[str, list[int]] = {}
-        """Who dies when such an order is given."""
+        """The nodes that crash when each admin endpoint is called."""
         self.writing: list[int] = []
-        """Whose snapshot never ends."""
+        """The nodes whose snapshot never completes."""
 
     def run(self, *members: MemberStatus) -> None:
         for one in members:
@@ -58,7 +58,7 @@ class Nodes:
         self.at[member(node).http] = status(node, 0, **(usual | more))
 
     def start(self, node: int) -> None:
-        """It reads its log."""
+        """Add a node that is still replaying its log."""
         self.at[member(node).http] = NodeStatus("test", node)
 
     def status(self, api: NodeApi) -> NodeStatus:
@@ -87,7 +87,8 @@ class Nodes:
 def nodes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Nodes:
     made = Nodes(tmp_path / "cluster.yml")
     made.config.write_text(make_config(1, cluster="test", ports=[(7100 + node, 7200 + node) for node in (1, 2, 3)]))
-    monkeypatch.setattr(NodeApi, "status", lambda api: made.status(api))  # noqa: PLW0108 - it gets no `self` otherwise
+    # A bound method would not receive the client as an argument.
+    monkeypatch.setattr(NodeApi, "status", lambda api: made.status(api))  # noqa: PLW0108
     monkeypatch.setattr(NodeApi, "order", lambda *given: made.order(*given))  # noqa: PLW0108
     monkeypatch.setattr("time.sleep", lambda _: None)
     return made
@@ -261,13 +262,13 @@ def test_nothing_is_rescued_while_another_node_reads_its_log(nodes: Nodes) -> No
 
 
 def test_a_cluster_of_one_needs_no_rescue(nodes: Nodes) -> None:
-    """As when the command is repeated."""
+    """This happens when the command is run twice."""
     nodes.config.write_text(make_config(0, cluster="test"))
     assert "node 1 is the only member" in nodes.type("rescue 1 --yes").stderr
 
 
 def giver() -> Mock:
-    """A node that gives the backup of an empty bank."""
+    """Return a fake admin client that serves a backup of an empty bank."""
     state = ReplicatedState(APPLICATIONS["bank"].state_machine(), 1000)
     whole = b"".join(stream(Head(NEWEST, "", "test", "multipaxos", "bank", state.applied, 0), state.photograph()))
     return Mock(timeout_s=1, with_timeout=lambda _: Mock(long_order=lambda *_: BytesIO(whole)))

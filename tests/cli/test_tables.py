@@ -1,4 +1,4 @@
-"""What people see of a cluster, as text."""
+"""Tests for the terminal rendering of cluster status."""
 
 import io
 
@@ -15,7 +15,6 @@ UNKNOWN_NAME = PeerStatus(trouble="db3 cannot be resolved")
 
 
 def shown(screen: RenderableType, width: int = 80) -> str:
-    """A screen as plain text."""
     console = Console(file=io.StringIO(), width=width, color_system=None)
     console.print(screen)
     assert isinstance(console.file, io.StringIO)
@@ -31,7 +30,6 @@ def test_a_healthy_cluster_fits_a_small_terminal() -> None:
 
 
 def test_five_nodes_without_a_leader_fit_too() -> None:
-    """They have no rounds, and no column for them."""
     replicas: Statuses = {}
     for node in range(1, 6):
         peers = {str(peer): PeerStatus(up=True, rtt_ms=5.2) for peer in range(1, 6) if peer != node}

@@ -1,4 +1,4 @@
-"""Watching a cluster: the stories of several nodes as one, filters, and how it looks."""
+"""Tests for merging, filtering and printing live traces."""
 
 import io
 from collections.abc import Sequence
@@ -18,7 +18,7 @@ MS = 1_000_000
 
 
 class Node(NodeApi):
-    """A node whose clock is wrong, and that tells one story after the other."""
+    """A node with a skewed clock that returns scripted trace batches, then becomes unreachable."""
 
     def __init__(self, number: int, ahead_ms: int, stories: Sequence[Story]) -> None:
         super().__init__(NodeId(number), None, None)
@@ -40,7 +40,7 @@ def test_a_line_waits_until_all_nodes_have_told_what_was_before_it(monkeypatch: 
     monkeypatch.setattr(module, "compare_clocks", lambda api, ahead: Clock(api.ahead_ms * MS, MS))
     nodes = [
         Node(1, 500, [story(1, 510, 505, 509), story(1, 530, 525)]),
-        Node(2, 0, [story(2, 7, 6), story(2, 29, 26)]),  # its clock cannot be told from ours
+        Node(2, 0, [story(2, 7, 6), story(2, 29, 26)]),  # The offset is within the measurement uncertainty.
     ]
     stories = Stories({node.node: node for node in nodes})
     assert [(line.node, line.time_ns // MS) for line in stories.look()] == [(1, 5), (2, 6)]

@@ -1,4 +1,4 @@
-"""What tests of the client share."""
+"""Shared fixtures for the client tests."""
 
 from collections.abc import Iterator
 
@@ -9,7 +9,7 @@ from tests.client.harness import Stage
 
 @pytest.fixture
 def stage() -> Iterator[Stage]:
-    """Three nodes that the test plays, and a client."""
+    """Provide a client pool with three fake nodes, and check for leaks afterward."""
     stage = Stage()
     yield stage
     stage.end()

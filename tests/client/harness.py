@@ -1,4 +1,4 @@
-"""A stage on which a test plays the nodes, one message at a time, and a client pool acts. Virtual time, no sockets."""
+"""A harness that connects a real client pool to scripted nodes, using virtual time and no sockets."""
 
 from random import Random
 from types import SimpleNamespace
@@ -29,16 +29,15 @@ _decode = msgspec.msgpack.Decoder(
 ).decode
 
 OP = BankOp(DEPOSIT, 17, 100)
-"""What tests ask for that do not care."""
+"""The default operation for tests in which the operation does not matter."""
 
 
 def frame_of(message: Any) -> bytes:
-    """A message as it travels."""
     return frame(_encode(message))
 
 
 class Wire(StringTransport):
-    """A transport that ends when it is told to, one turn later."""
+    """An in-memory transport that disconnects one reactor turn after it is closed."""
 
     def __init__(self, clock: Clock) -> None:
         super().__init__()
@@ -70,22 +69,22 @@ class Wire(StringTransport):
 
 
 class Node:
-    """One node as the client sees it. `stage.nodes[i]` plays node i + 1."""
+    """A node scripted by the test. `harness.nodes[i]` has node ID i + 1."""
 
     def __init__(self, stage: "Stage", index: int) -> None:
         self.stage = stage
         self.node = NodeId(index + 1)
         self.address = Address("10.0.0.1", 7101 + index)
-        self.dials: list[tuple[Deferred[Any], Any]] = []  # not yet accepted
+        self.dials: list[tuple[Deferred[Any], Any]] = []
         self.dialled = 0
         self.wire: Wire | None = None
         self.reader = FrameReader(1 << 20)
 
-    # What the client did.
+    # Inspection
 
     @property
     def is_dialled(self) -> bool:
-        """Whether the client waits for us to accept."""
+        """Whether a connection attempt is waiting to be accepted or refused."""
         return bool(self.dials)
 
     @property
@@ -93,7 +92,7 @@ class Node:
         return self.wire is not None and not self.wire.is_gone
 
     def hears(self) -> list[Any]:
-        """Everything that the client has sent since the last call."""
+        """Return the messages that the client has sent since the last call, with request batches flattened."""
         self.stage.clock.advance(0)
         assert self.wire is not None
         data = b"".join(self.wire.writes)
@@ -102,10 +101,10 @@ class Node:
         return [each for message in messages for each in (message.commands if type(message) is Bundle else (message,))]
 
     def hears_requests(self) -> list[Command[Any]]:
-        """The same, without the hello."""
+        """Consume the client's new messages and return only the commands."""
         return [message for message in self.hears() if isinstance(message, Command)]
 
-    # What we do.
+    # Actions
 
     def accept(self) -> "Node":
         done, factory = self.dials.pop(0)
@@ -121,7 +120,7 @@ class Node:
         self.stage.clock.advance(0)
 
     def say(self, *messages: Any) -> "Node":
-        """Send messages in one piece."""
+        """Deliver messages to the client in a single read."""
         return self.say_bytes(b"".join(map(frame_of, messages)))
 
     def say_bytes(self, data: bytes) -> "Node":
@@ -132,7 +131,7 @@ class Node:
         return self
 
     def welcome(self, *words: Any, applied: int = -1, window: int = LIMITS.session_window) -> "Node":
-        """Accept, and welcome the client; `words` follow in the same piece."""
+        """Accept any pending dial and complete the handshake, delivering `extra_messages` in the same read."""
         if self.dials:
             self.accept()
         return self.say(ClientWelcome(PROTOCOL_VERSION, "demo", self.node, applied, window), *words)
@@ -160,7 +159,7 @@ class Node:
         self.wire.end(reason)
         self.stage.clock.advance(0)
 
-    # As an endpoint.
+    # Endpoint interface
 
     def connect(self, factory: Any) -> Deferred[Any]:
         done: Deferred[Any] = Deferred()
@@ -175,7 +174,7 @@ class Node:
 
 
 class Stage:
-    """A pool and its nodes."""
+    """A client pool, its fake nodes and their virtual clock."""
 
     def __init__(self, nodes: int = 3, *, is_encrypted: bool = False, **patience: float) -> None:
         self.clock = Clock()
@@ -206,7 +205,7 @@ class Stage:
         return request
 
     def session_at(self, node: Node) -> Any:
-        """A new session whose first request `node`, not yet connected, has answered."""
+        """Open a session and complete its first request on `node`, which must not be connected yet."""
         session = self.pool.session()
         self.submit(session, OP)
         node.welcome()
@@ -214,17 +213,17 @@ class Stage:
         return session
 
     def run(self, seconds: float, step: float = 0.001) -> None:
-        """Let time pass."""
+        """Advance the virtual clock by `seconds` in increments of `step`."""
         for _ in range(round(seconds / step)):
             self.clock.advance(step)
 
     @property
     def dialled(self) -> list[Node]:
-        """The nodes that the client waits for."""
+        """The nodes that have a pending connection attempt."""
         return [node for node in self.nodes if node.is_dialled]
 
     def end(self) -> None:
-        """Close the pool; nothing may be left behind."""
+        """Close the pool and assert that no connections or timers remain."""
         closed: list[None] = []
         self.pool.close().addCallback(closed.append)
         self.clock.advance(0)
@@ -234,7 +233,7 @@ class Stage:
 
 
 class Stranger:
-    """An address that nobody listens on."""
+    """An endpoint that refuses every connection."""
 
     def connect(self, factory: Any) -> Deferred[Any]:
         failed: Deferred[Any] = Deferred()
@@ -243,26 +242,26 @@ class Stranger:
 
 
 def reconnects(stage: Stage) -> dict[str, int]:
-    """Why connections were left, and how often."""
+    """Return the pool's nonzero reconnect counts by cause."""
     return {cause: count for cause, count in stage.pool.reconnects.items() if count}
 
 
 def never_reached(stage: Stage) -> None:
-    """Nobody listens at any node."""
+    """Refuse the pending connection attempt at each node."""
     for node in stage.nodes:
         if node.is_dialled:
             node.refuse()
 
 
 def never_reached_but(stage: Stage, reached: Node) -> None:
-    """Nobody listens at the others."""
+    """Refuse the pending connection attempt at each node other than `reachable`."""
     for node in stage.nodes:
         if node.is_dialled and node is not reached:
             node.refuse()
 
 
 def redirected_forever(stage: Stage) -> None:
-    """Each node names the one before it."""
+    """Make each node redirect the client to the previous node."""
     for index, node in enumerate(stage.nodes):
         if node.is_dialled:
             node.welcome(node.redirection(stage.nodes[index - 1]))

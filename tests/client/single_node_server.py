@@ -1,21 +1,21 @@
-"""A cluster of one process for tests: real wire, real sessions, real bank, no consensus.
+"""A single-process fake cluster with the real wire protocol, sessions and bank, but no consensus.
 
-Several ports share one replicated state, so that clients can be sent from one "node" to another. Each port has a mood:
+Each fake node is a port in front of one shared state. Its mode determines how it behaves::
 
-    lead       answers
-    follow     redirects to the leader, on connecting and on requests
-    lost       knows no leader
-    silent     welcomes, then never says a word
-    mute       accepts the connection and does not even welcome
-    down       does not listen, and has reset its connections
-    rejecting  refuses the handshake
-    babbling   sends bytes that are no frames
-    deaf       welcomes, then reads nothing more
-    resetting  welcomes, and answers the first request with RST
-    forgetful  applies requests and closes the connection instead of answering
+    lead          Apply requests and reply.
+    follow        Redirect to the leader, both on connecting and for each request.
+    no-leader     Report that no leader is known.
+    no-reply      Complete the handshake, then ignore requests.
+    no-handshake  Accept the connection and send nothing.
+    down          Reset all connections and stop listening.
+    rejecting     Reject the handshake.
+    garbage       Send bytes that are not valid frames.
+    no-read       Complete the handshake, then stop reading.
+    resetting     Complete the handshake, then reset the connection on the first request.
+    drop-reply    Apply a request, then close the connection without replying.
 
-Run it: prints {"ports": [...]} and obeys lines on stdin or in the fifo `--control`, e.g. "2 lead". "?" is answered with
-"done" when all lines before it are obeyed, "!" with the totals so far, and the end of stdin with the totals.
+The server prints {"ports": [...]} and reads commands such as "2 lead" from stdin and the `--control` FIFO. The command
+"?" prints "done" once all earlier commands have taken effect. The totals are printed on "!" and at the end of stdin.
 """
 
 import argparse
@@ -45,7 +45,7 @@ _hello = msgspec.msgpack.Decoder(ClientHello)
 
 
 class OneCluster:
-    """The state, and the ports in front of it."""
+    """The shared state and the ports that serve it."""
 
     def __init__(self, reactor: Any, count: int, cluster: str = "local") -> None:
         self.reactor = reactor
@@ -62,7 +62,7 @@ class OneCluster:
         return next((port for port in self.ports if port.mood == "lead"), None)
 
     def obey(self, line: str) -> None:
-        """ "2 lead": set the mood of the second port. A new leader makes the old one follow."""
+        """Execute a control command. Making a node the leader demotes the previous leader."""
         if line.strip() == "?":
             print("done", flush=True)
             return
@@ -71,7 +71,7 @@ class OneCluster:
             return
         number, mood = line.split()
         port = self.ports[int(number) - 1]
-        if mood.isdigit():  # "1 500": it answers 500 requests in all, and then no more
+        if mood.isdigit():  # "1 500": node 1 stops replying once the cluster has served 500 requests.
             port.requests_max = int(mood)
             return
         if mood == "lead" and self.leader is not None:
@@ -79,7 +79,6 @@ class OneCluster:
         port.set_mood(mood)
 
     def tell(self) -> None:
-        """Print the totals."""
         accounts = self.bank.accounts
         totals = {
             "hellos": self.hellos,
@@ -91,7 +90,7 @@ class OneCluster:
 
 
 class OnePort:
-    """One "node"."""
+    """A listening port that acts as one node."""
 
     def __init__(self, cluster: OneCluster, index: int) -> None:
         self.cluster = cluster
@@ -119,7 +118,7 @@ class OnePort:
 
 
 class OneConnection(Protocol):
-    """A client's connection."""
+    """The server side of one client connection."""
 
     transport: Any
 
@@ -136,7 +135,7 @@ class OneConnection(Protocol):
         self.port.connections.discard(self)
 
     def reset(self) -> None:
-        """RST instead of FIN."""
+        """Close the connection with a TCP RST."""
         self.transport.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         self.transport.abortConnection()
 
@@ -210,7 +209,7 @@ class OneConnection(Protocol):
 
 
 def main() -> None:
-    """Run until stdin ends."""
+    """Serve until stdin is closed."""
     parser = argparse.ArgumentParser()
     parser.add_argument("--nodes", type=int, default=1)
     parser.add_argument("--control")

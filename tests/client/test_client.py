@@ -1,4 +1,4 @@
-"""The library for programs: three ends of a call, and calls that have a name. The nodes are played; no sockets."""
+"""Tests for the client library's results, exceptions and idempotency keys."""
 
 import shutil
 import subprocess
@@ -28,7 +28,7 @@ BankOn = Callable[..., Bank[InTwisted]]
 
 @pytest.fixture
 def bank_on() -> Iterator[BankOn]:
-    """Makes a client on a stage, with a file for names or without."""
+    """Provide a factory for bank clients, each with an optional idempotency file."""
     with ExitStack() as opened:
 
         def make(stage: Stage, path: Path | None = None) -> Bank[InTwisted]:
@@ -40,13 +40,13 @@ def bank_on() -> Iterator[BankOn]:
 
 
 def killed(names: Path) -> Path:
-    """The file as a killed program leaves it: nobody holds it."""
+    """Replace the file with an unlocked copy, as if the process that held it had been killed."""
     left = names.rename(names.with_suffix(".left"))
     return Path(shutil.copy(left, names))
 
 
 def ended(deferred: Any) -> list[Any]:
-    """Gets what a call returns or raises."""
+    """Return a list that receives the Deferred's result or exception."""
     outcome: list[Any] = []
     deferred.addCallbacks(outcome.append, lambda failure: outcome.append(failure.value))
     return outcome
@@ -93,7 +93,7 @@ def test_a_call_has_three_ends(stage: Stage, bank_on: BankOn, plays: Callable[[S
 
 
 def test_a_named_call_is_repeated_by_the_next_run_of_the_program(stage: Stage, bank_on: BankOn, tmp_path: Path) -> None:
-    """The first run is killed before it has the answer; the second one sends the same request, the third none."""
+    """The first run dies before the reply, the second resends the request, and the third uses the stored result."""
     names = tmp_path / "names"
     ended(bank_on(stage, names).once("invoice 4").deposit(17, 100))
     stage.nodes[0].welcome(applied=41)
@@ -115,7 +115,7 @@ def test_a_named_call_is_repeated_by_the_next_run_of_the_program(stage: Stage, b
 
 
 def test_an_older_copy_of_a_named_call_may_have_been_done(stage: Stage, bank_on: BankOn, tmp_path: Path) -> None:
-    """So that nobody is there now does not mean that it was not done."""
+    """The attempt from before the restart may have been applied."""
     names = tmp_path / "names"
     ended(bank_on(stage, names).once("invoice 4").deposit(17, 100))
     stage.nodes[0].welcome()
@@ -208,7 +208,7 @@ def test_a_forked_process_opens_a_client_of_its_own() -> None:
 
 
 def test_importing_it_imports_no_part_of_a_node() -> None:
-    """What docs/client-library.md says to install is enough."""
+    """The dependencies listed in docs/client-library.md must be sufficient."""
     code = "import sys, paxos_twisted_client; print(*sys.modules)"
     modules = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
     ours = {".".join(name.split(".")[:2]) for name in modules if name.startswith("paxos_twisted.")}

@@ -1,4 +1,4 @@
-"""The history has the documented format, and its lines stand in the order of time."""
+"""Tests for the format, ordering and error handling of the history writer."""
 
 import io
 import json
@@ -144,7 +144,7 @@ def test_a_request_that_went_through_at_once_has_no_steps() -> None:
 
 
 class FullDisk(io.BytesIO):
-    """Takes nothing, whenever it is asked."""
+    """A file whose writes always fail with `ENOSPC`."""
 
     def write(self, data: Any) -> int:
         raise OSError(ENOSPC, "No space left on device")

@@ -1,4 +1,4 @@
-"""Clients look for the leader: where they go next, how soon, and when they stay where they are."""
+"""Tests for leader discovery: redirects, backoff, standby connections and timeouts."""
 
 from itertools import pairwise
 from pathlib import Path
@@ -133,7 +133,7 @@ def test_retry_after_is_honoured(stage: Stage) -> None:
 
 
 def test_after_a_crash_the_other_nodes_are_asked_at_once_and_the_new_leader_found_in_time(stage: Stage) -> None:
-    """The leader dies; the others redirect to it for 60 ms, then elect the third."""
+    """The survivors redirect to the dead leader for 60 ms, then elect node 3."""
     first, second, third = stage.nodes
     session = stage.session_at(first)
     request = stage.submit(session, OP)
@@ -180,7 +180,7 @@ def test_a_redirect_to_a_node_that_was_just_silent_is_followed_only_after_a_whil
     first.refuse()
     stage.run(0.020)
     (command,) = second.hears_requests()
-    stage.run(0.985)  # almost too long for the second node
+    stage.run(0.985)  # Just under the read timeout for node 2.
     second.redirect(command, first)
     assert stage.dialled == [first], "it may be well again"
 
@@ -283,7 +283,7 @@ def test_where_connections_are_encrypted_one_is_there_when_the_leader_dies(is_re
 
 
 def with_names(folder: Path) -> tuple[Stage, Session]:
-    """A client that uses node 1, and has spare connections to the others. Each node has proved its name."""
+    """Create a client that uses node 1 and has standby connections to the others, all authenticated."""
     issue(folder, "demo", {})
     stage = Stage(is_encrypted=True)
     stage.pool._identity = Identity(folder / "ca.crt")
@@ -303,7 +303,7 @@ def test_a_node_in_use_is_left_when_two_others_say_that_it_was_logged_out(tmp_pa
     for node in second, third:
         node.say(Members((), revoked=(1,)))
     assert not thief.is_connected
-    thief.refuse()  # as the handshake does from now on
+    thief.refuse()  # The TLS handshake would now fail.
     second.answer(*second.hears_requests())
     assert request.outcome == "ok"
     stage.end()
@@ -370,7 +370,7 @@ def test_a_node_that_says_that_it_works_is_not_left_and_not_asked_again(stage: S
 
 
 def test_an_answer_that_waits_in_the_socket_while_we_were_stopped_counts(stage: Stage) -> None:
-    """Timers run before sockets are read: after a stop the silence must be confirmed in the next turn."""
+    """Timers run before sockets are polled, so a timeout must be confirmed in the next reactor turn."""
     first = stage.nodes[0]
     request = stage.submit(stage.pool.session(), OP)
     (command,) = first.welcome().hears_requests()

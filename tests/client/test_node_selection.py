@@ -1,4 +1,4 @@
-"""Where clients begin: the first node, all in turns, the nearest one; and that a failure moves them on."""
+"""Tests for the first, round-robin and nearest node selection strategies."""
 
 from collections import Counter
 
@@ -31,7 +31,7 @@ def test_the_orders_in_which_a_client_tries_the_nodes(target: str, orders: list[
 
 
 class Leaderless:
-    """A stage on which every node answers, and a bench whose clients take the nodes in turns."""
+    """A benchmark against fake nodes that all accept requests."""
 
     def __init__(self, plan: BenchPlan) -> None:
         self.stage = Stage()

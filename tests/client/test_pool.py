@@ -1,4 +1,4 @@
-"""Many requests of a session, and many sessions over one connection; batches wait for their turn."""
+"""Tests for pipelining, session multiplexing and operation batches."""
 
 from collections.abc import Callable
 from typing import Any
@@ -216,7 +216,7 @@ def test_a_series_that_comes_back_is_repeated_although_younger_ones_wait_for_it(
     send_back(node, series)
     for _ in range(10):
         stage.run(0.05)
-        node.say(Answer(ClientId(1), 1, BankResult(17, 1)))  # somebody else's: the node is not silent
+        node.say(Answer(ClientId(1), 1, BankResult(17, 1)))  # A reply to another client prevents a read timeout.
     for request in requests:
         again = next(message for message in node.hears() if isinstance(message, Series))
         assert again.seq == request.seq

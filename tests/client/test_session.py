@@ -1,4 +1,4 @@
-"""A session ends each request once, whatever the nodes do."""
+"""Tests that a session completes each request exactly once under node and network faults."""
 
 import io
 from collections.abc import Callable, Iterable
@@ -29,7 +29,7 @@ from paxos_twisted_client.connection import (
 from paxos_twisted_client.session import Request
 from tests.client.harness import OP, Stage, never_reached, reconnects, redirected_forever
 
-# One trouble at the first node, then the second one answers.
+# Faults at the first node, followed by a reply from the second
 
 
 def redirect_on_connect(stage: Stage) -> None:
@@ -214,7 +214,7 @@ def test_a_repeated_request_is_the_same_bytes_although_more_is_applied_and_answe
     assert second.welcome(applied=99).hears_requests() == [two]
 
 
-# Outcomes when time runs out.
+# Timeouts and rejections
 
 
 def refused_forever(stage: Stage) -> None:
@@ -307,7 +307,7 @@ def test_something_else_that_listens_there_is_told_from_a_node(
 
 
 class Typist:
-    """A terminal at which lines are typed as fast as they are taken."""
+    """An interactive terminal that returns predefined lines."""
 
     is_interactive = True
 
@@ -377,8 +377,7 @@ def test_a_refusal_is_final_or_repeated_with_the_same_seq(stage: Stage, reason: 
 
 
 def test_a_final_refusal_of_a_request_in_doubt_is_unknown(stage: Stage) -> None:
-    """1. A copy is sent and lost with its connection. 2. It is applied. 3. The session expires. 4. The second copy is
-    refused, although the first one was applied."""
+    """The first attempt may have been applied before the session expired and the retry was rejected."""
     request = stage.submit(stage.pool.session(), OP)
     first, second, _ = stage.nodes
     first.welcome().reset()
@@ -413,7 +412,7 @@ def test_all_nodes_reject_us_so_the_request_ends_at_once(stage: Stage) -> None:
     assert stage.clock.seconds() == 0
 
 
-# Replies.
+# Stray replies and unsendable requests
 
 
 def test_duplicate_and_foreign_replies_are_ignored(stage: Stage) -> None:
@@ -425,8 +424,8 @@ def test_duplicate_and_foreign_replies_are_ignored(stage: Stage) -> None:
     (command,) = first.welcome().hears_requests()
     client = command.client
     first.say(
-        Answer(ClientId(client - 1), 1, BankResult(17, 1)),  # another client
-        Answer(client, 9, BankResult(17, 2)),  # never asked
+        Answer(ClientId(client - 1), 1, BankResult(17, 1)),  # Another client
+        Answer(client, 9, BankResult(17, 2)),  # Unknown sequence number
         Refused(ClientId(client - 1), 1, "invalid", "no"),
         NoLeader(client, 9, 10, "no"),
     )
@@ -466,8 +465,7 @@ def test_a_wish_that_cannot_be_sent_does_not_keep_back_what_leaves_with_it(stage
 
 
 def test_a_late_reply_about_a_copy_that_was_given_up_does_not_harm_the_new_copy(stage: Stage) -> None:
-    """1. The node keeps quiet about a request, though it talks. 2. The request is repeated. 3. It redirects the old
-    copy and answers the new one."""
+    """The node ignores one request while replying to others, so the connection never times out."""
     first = stage.nodes[0]
     session = stage.pool.session()
     request = stage.submit(session, OP)
@@ -487,8 +485,7 @@ def test_a_late_reply_about_a_copy_that_was_given_up_does_not_harm_the_new_copy(
 
 
 def test_a_late_redirect_of_a_copy_that_was_given_up_is_ignored(stage: Stage) -> None:
-    """1. The node keeps quiet about a request, which is repeated. 2. It redirects one copy, which goes to another node.
-    3. It redirects the other copy: the copy at the other node is still under way."""
+    """Node 1 redirects two attempts of one request. The second redirect must not disturb the attempt on node 2."""
     first, second, _ = stage.nodes
     session = stage.pool.session()
     request = stage.submit(session, OP)
@@ -520,7 +517,7 @@ def test_a_program_ends_though_a_node_has_stopped_reading(stage: Stage, monkeypa
     stage.session_at(stage.nodes[0])
     wire = stage.nodes[0].wire
     assert wire is not None
-    monkeypatch.setattr(wire, "loseConnection", lambda: None)  # it waits until all is written
+    monkeypatch.setattr(wire, "loseConnection", lambda: None)  # Simulate a write buffer that never drains.
     closed: list[None] = []
     stage.pool.close().addCallback(closed.append)
     stage.run(0.5, step=0.1)

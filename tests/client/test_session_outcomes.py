@@ -1,7 +1,7 @@
-"""Whatever the nodes and the network do: each request ends once, and its outcome is true.
+"""A property test that every request completes once, with an outcome that matches what the cluster did.
 
-The nodes here are honest (a reply says what happened to that copy) but as unlucky as the random choices make them: they
-apply and do not answer, apply later, lose connections, are deposed, redirect in circles, and repeat answers.
+The fake nodes never lie, but they randomly drop, delay and duplicate replies, close connections, lose leadership and
+redirect in loops.
 """
 
 from random import Random
@@ -22,15 +22,15 @@ REQUESTS = 12
 
 
 class Unlucky:
-    """A cluster with one log, in which copies of commands wait for their time."""
+    """A fake cluster with one shared state, which handles each attempt in a randomly chosen way."""
 
     def __init__(self, rng: Random) -> None:
         self.rng = rng
         self.stage = Stage()
         self.state = ReplicatedState(Bank(), 1_000_000)
         self.times_applied: dict[tuple[int, int], int] = {}
-        self.inbox: list[tuple[Node, Any, Command[Any]]] = []  # node, wire, request that waits for a decision
-        self.pending: list[tuple[Node, Any, Command[Any]]] = []  # proposed, and decided later or never
+        self.inbox: list[tuple[Node, Any, Command[Any]]] = []  # (node, transport, command), not yet handled.
+        self.pending: list[tuple[Node, Any, Command[Any]]] = []  # Proposed, to be decided later.
         self.answers: list[tuple[Node, Any, Answer[Any]]] = []
         self.sessions = [self.stage.pool.session() for _ in range(2)]
         self.requests: list[Request] = []
@@ -49,7 +49,7 @@ class Unlucky:
         return result
 
     def answer(self, node: Node, wire: Any, command: Command[Any]) -> None:
-        """Apply, and answer if that connection is still there."""
+        """Apply a command, and reply unless the client has since reconnected."""
         result = self.apply(command)
         if node.wire is not wire:
             return
@@ -106,13 +106,13 @@ class Unlucky:
         client, seq = command.client, command.seq
         is_there = node.wire is wire
         match self.rng.randrange(10):
-            case 0:  # never mentioned again
+            case 0:  # Dropped.
                 return
-            case 1:  # applied, but the answer is lost
+            case 1:  # Applied, but the reply is lost.
                 self.apply(command)
             case 2:
                 self.pending.append((node, wire, command))
-            case 3 if is_there:  # deposed behind the proposal
+            case 3 if is_there:  # Deposed after proposing.
                 self.pending.append((node, None, command))
                 node.say(Unknown(client, seq, "deposed"))
             case 4 if is_there:
@@ -132,12 +132,12 @@ def test_every_request_ends_once_and_truthfully(rng: Random, steps: int) -> None
     world = Unlucky(rng)
     for _ in range(steps):
         world.step()
-    for _ in range(1200):  # then nobody says anything any more
+    for _ in range(1200):  # Let the remaining requests time out.
         if all(request.outcome for request in world.requests):
             break
         world.stage.clock.advance(0.01)
     assert sorted(world.ends, key=id) == sorted(world.requests, key=id)
-    for node, wire, command in [*world.pending, *world.inbox]:  # the last copies are decided after all
+    for node, wire, command in [*world.pending, *world.inbox]:  # Apply the delayed attempts.
         del node, wire
         world.apply(command)
     for request in world.requests:

@@ -1,4 +1,4 @@
-"""Durations are measured on the monotonic clock: in nodes, clients, tools, playbooks' helpers and benchmarks."""
+"""Tests that all production code, tools and benchmarks measure durations on the monotonic clock."""
 
 import ast
 import os
@@ -51,18 +51,18 @@ DATES = {
     ("lab/paxos_twisted_lab/local/faulty_node.py", "time.time_ns"): "the same",
     ("ansible/library/paxos_facts.py", "time.time"): "compares the machines' dates",
 }
-"""Where a date is meant, and why. Nobody subtracts these from each other to see how long something took."""
+"""Permitted uses of the wall clock, with the reason for each. None of them measures a duration."""
 
 WALL = {
     *("time.time", "time.time_ns", "time.ctime", "time.gmtime"),
     *("datetime.now", "datetime.utcnow", "datetime.today", "date.today", "runtime.seconds"),
-    "twisted.internet.reactor",  # its timers follow the wall clock until `monotonic_reactor` has seen it
-    *("task.cooperate", "task.Cooperator", "click.progressbar"),  # measure their turns and rates by it
+    "twisted.internet.reactor",  # Its timers use the wall clock until `monotonic_reactor` patches it.
+    *("task.cooperate", "task.Cooperator", "click.progressbar"),  # These use the wall clock internally.
 }
 
 
 def uses(tree: ast.AST) -> Iterator[str]:
-    """Everything of WALL that a module names."""
+    """Yield the dotted names that a module imports or accesses."""
     for node in ast.walk(tree):
         if isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):
             yield f"{node.value.id}.{node.attr}"

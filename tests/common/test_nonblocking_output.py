@@ -1,4 +1,4 @@
-"""Output never blocks a node: whoever reads it may stand still, and the disk may be full or hang."""
+"""Tests that a stalled reader or a full disk never blocks output."""
 
 import errno
 import os
@@ -14,7 +14,7 @@ from paxos_twisted.common.nonblocking_output import FileNumber, Output
 
 
 class Reader:
-    """Takes bytes only while it is `awake`."""
+    """Fake destination whose writes block until `unblocked` is set."""
 
     def __init__(self) -> None:
         self.awake = threading.Event()
@@ -54,7 +54,7 @@ def test_the_first_and_the_last_lines_outlive_a_reader_who_stands_still(reader: 
     length = 1000
     count = 3 * OUTPUT_BYTES_MAX // length
     for number in range(1, count):
-        output.write(f"{number:0{length - 1}}\n")  # returns, though nobody reads
+        output.write(f"{number:0{length - 1}}\n")  # Must return although the reader is stalled.
     reader.awake.set()
     until(lambda: reader.text.endswith(f"{count - 1}\n"))
     kept = -(-OUTPUT_BYTES_MAX // length)
@@ -86,7 +86,7 @@ def test_a_process_that_ends_waits_for_its_last_lines_but_not_for_ever(
     output.finish()
     output.write("stopped\n")
     output.finish()
-    assert time.monotonic() - began > 0.1  # and it has come back, though nobody reads
+    assert time.monotonic() - began > 0.1  # It waited, and then timed out.
     reader.awake.set()
     until(lambda: reader.lines() == ["why it died", "stopped"])
 

@@ -1,4 +1,4 @@
-"""Hostile text, fed through everything that prints some: it is shown, and steers nothing."""
+"""Tests that every output path escapes untrusted text."""
 
 import io
 import json
@@ -47,7 +47,7 @@ HOSTILE = "\x1b]0;owned\x07\x1b[2J\x9b31m\nforged line\r\t\x7f\u202etxt\u2066\u2
 
 
 def assert_tame(text: str, keep: str = "\n") -> None:
-    """Nothing in it steers, and nobody's text has made a line of its own."""
+    """Assert that `text` has no control characters other than `keep`, and no forged line."""
     wrong = {letter for letter in text if unicodedata.category(letter)[0] == "C" or letter in "\u2028\u2029\u3164"}
     assert wrong <= set(keep)
     assert not any(line.startswith("forged") for line in text.splitlines())
@@ -85,17 +85,17 @@ def test_programs_keep_their_own_colours_and_nothing_else() -> None:
 
 
 def test_no_program_reads_brackets_as_colours() -> None:
-    """Else rich would leave out what stands in them: the host of [fd00::2]:7101."""
+    """With markup enabled, Rich would drop the bracketed host in [fd00::2]:7101."""
     for path in [*ROOT.glob("paxos_twisted/**/*.py"), *ROOT.glob("client/**/*.py"), *ROOT.glob("lab/**/*.py")]:
         for made in re.finditer(r"\b(Console|TextColumn)\((\s*.*)", path.read_text()):
             assert "markup=False" in made[2], f"{path.relative_to(ROOT)}: {made[0]}"
 
 
-# Clients: every operation with every answer
+# Clients: every combination of operation and result
 
 
 def hostile(kind: Any) -> Any:
-    """A value of a type, with hostile text wherever it has text."""
+    """Build a value of the given type with `HOSTILE` in every string field."""
     origin, arguments = get_origin(kind), get_args(kind)
     if origin is typing.Annotated:
         return hostile(arguments[0])
@@ -122,14 +122,14 @@ def test_clients_show_answers_and_do_not_obey_them(side: ClientSide) -> None:
         for result in map(hostile, members(application.result_type)):
             try:
                 texts = [side.say(op, result), side.note(op, result)]
-            except (AssertionError, AttributeError):  # no answer to that
+            except (AssertionError, AttributeError):  # This operation cannot produce this result.
                 continue
             said += 1
             for text in texts:
                 assert_tame(text, keep="\n\t")
         request = Request(1, 1, op, 0, lambda _: None)
         request.outcome = REFUSED
-        request.text = visible(HOSTILE)  # as the session notes it
+        request.text = visible(HOSTILE)  # The session escapes the text on receipt.
         assert_tame(sentence(side, request))
     assert said >= len(members(application.result_type))
 
@@ -170,7 +170,7 @@ def test_lines_about_what_was_applied_are_tame(tmp_path: Path) -> None:
 
 
 class Impostor(BaseHTTPRequestHandler):
-    """Answers like a node, with hostile text wherever there is text."""
+    """Fake node that returns `HOSTILE` in every string field."""
 
     code = 200
 
@@ -203,7 +203,7 @@ class Impostor(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
     def log_message(self, *_: object) -> None:
-        """Nothing."""
+        """Suppress request logging."""
 
 
 BASE = 0
@@ -211,7 +211,7 @@ BASE = 0
 
 @pytest.fixture
 def impostors(tmp_path: Path) -> Iterator[Path]:
-    """The configuration of a cluster whose first node is one."""
+    """Start a malicious node and yield the path of a configuration that points to it."""
     server = ThreadingHTTPServer(("127.0.0.1", 0), Impostor)
     Thread(target=server.serve_forever, daemon=True).start()
     Impostor.code = 200
@@ -240,7 +240,7 @@ def test_paxosctl_shows_what_nodes_say_and_does_not_obey_it(
     done = CliRunner().invoke(cli, command, env={"COLUMNS": "1000"})
     assert done.exit_code != 2, done.output
     assert done.exception is None or isinstance(done.exception, SystemExit), done.exception
-    if words.startswith("metrics"):  # a page of many lines
+    if words.startswith("metrics"):  # Metrics output legitimately spans several lines.
         done.stdout_bytes = done.stdout_bytes.replace(b"\nforged", b"")
     assert_tame(done.stdout)
     assert_tame(done.stderr)

@@ -1,4 +1,4 @@
-"""cluster.yml: what is wrong is said with file, line and key, all of it at once; what is right means what it says."""
+"""Tests for parsing, validating and rendering cluster.yml."""
 
 import re
 import secrets
@@ -45,9 +45,9 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     yield tmp_path
 
 
-# What is wrong, and what exactly is said about it. %s stands for the folder of the file.
+# Each case is (ID, configuration, expected error). %s stands for the file's directory.
 WRONG = [
-    # the text
+    # YAML syntax
     ("an empty file", "", "cluster.yml: the file is empty; docs/configuration.md shows an example"),
     ("only a comment", "# later\n", "cluster.yml: the file is empty; docs/configuration.md shows an example"),
     ("a list instead of keys", "- 1\n- 2\n", "cluster.yml: this is no cluster configuration; "),
@@ -332,7 +332,7 @@ nodes:
     ]
 
 
-# What is right
+# Valid configurations
 
 
 def test_defaults_are_those_of_the_engine() -> None:
@@ -471,12 +471,12 @@ def test_terms_are_what_a_log_cannot_do_without(changes: dict[str, str], name: s
     assert [key for key in before if before[key] != after[key]] == [name] * bool(name)
 
 
-# A token or key, given where the configuration belongs
+# A token or key passed as the configuration by mistake
 
 
 @pytest.mark.parametrize("sign", ["", *"!\"%&'*,-?@[]`{|}~"])
 def test_a_file_with_a_secret_is_not_quoted(sign: str, tmp_path: Path) -> None:
-    """One press of the Tab key too early is enough."""
+    """Shell completion makes it easy to pass the wrong file."""
     secret = secrets.token_urlsafe(32)
     (tmp_path / "secret").write_text(f"{sign}{secret}\n")
     with pytest.raises(ConfigError) as of_nodes:
@@ -486,7 +486,7 @@ def test_a_file_with_a_secret_is_not_quoted(sign: str, tmp_path: Path) -> None:
     assert secret[:8] not in f"{of_nodes.value} {of_clients.value}"
 
 
-# One node
+# Per-node settings
 
 
 def test_command_line_values_replace_those_of_one_node_only(folder: Path) -> None:
@@ -551,7 +551,7 @@ def test_directory_instead_of_a_file_is_named(tmp_path: Path) -> None:
         load(tmp_path)
 
 
-# Text
+# Rendering
 
 
 @pytest.mark.parametrize("f", range(5))
@@ -610,7 +610,7 @@ def test_shortest_time_is_a_tick() -> None:
     assert TIME_MS_MIN == driver.TICK_MS
 
 
-# Fuzz: whatever the file holds, the answer is a configuration or a list of problems
+# Fuzzing: any input yields a configuration or a ConfigError.
 
 
 def outcome(text: str) -> Config | None:

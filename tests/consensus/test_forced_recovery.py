@@ -1,4 +1,4 @@
-"""A rescue takes what a replica has voted for as decided, as far as nothing is missing before it."""
+"""Tests that forced recovery treats a replica's votes as decided, up to the first gap."""
 
 from random import Random
 
@@ -18,7 +18,7 @@ A, B, D = (msgspec.msgpack.encode(Command(ClientId(7), 0, seq, 1, BankOp(DEPOSIT
 
 
 def cell(slot: int, status: int, deps: int, values: bytes) -> Cell:
-    """A command of node 1 on an account that all of them use."""
+    """Build a record for an instance of replica 0 that depends on that replica's slots up to `deps`."""
     return Cell(NO_SLOT, 0, Slot(slot), status, 0, 0, (deps, -1, -1), slot, False, None, 0, 1, values)
 
 

@@ -1,6 +1,6 @@
-"""Golden bytes of what nodes say to each other: a node of today understands one of tomorrow. [docs/wire.md]
+"""Golden encodings of peer messages, which guard wire compatibility between versions.
 
-A change here is a change of the protocol: it needs a new PROTOCOL_VERSION. Primary-backup's are beside its other tests.
+Changing one requires a new `PROTOCOL_VERSION`. Primary-backup messages are covered in that engine's tests.
 """
 
 from typing import Any, get_args

@@ -1,4 +1,4 @@
-"""When a node says that it is where the others are."""
+"""Tests for `ReadinessTracker`."""
 
 import pytest
 
@@ -26,13 +26,13 @@ def test_a_node_that_comes_back_is_ready_when_it_has_what_the_others_had_a_momen
     said = []
     for now_ms in range(0, 2000, 20):
         others += 100
-        own = min(own + 400, others - 50)  # it catches up, and never has the very last ones
+        own = min(own + 400, others - 50)  # The node catches up but always trails slightly.
         readiness.look((own,), [(others,)], 1, now_ms)
         said.append((not readiness.lack, others - own))
     first = [is_ready for is_ready, _ in said].index(True)
     assert all(is_ready for is_ready, _ in said[first:])
     assert said[0][1] > 4000
-    assert said[first][1] <= 100 * 50  # what they got in a second
+    assert said[first][1] <= 100 * 50  # One second of the peers' progress.
     assert own > 5100
 
 

@@ -1,6 +1,6 @@
-"""Every reachable state of two small models of a change of members. [rules 32-38]
+"""Exhaustive model checks of two small models of reconfiguration. [rules 32-38]
 
-In both, a message that was sent may arrive at any time, again and again, or never.
+In both models, messages can be delayed, duplicated or lost.
 """
 
 from collections.abc import Callable, Iterator
@@ -18,7 +18,7 @@ State = TypeVar("State")
 def search(
     first: State, after: Callable[[State, str], Iterator[State]], harm_in: Callable[[State], str], mutant: str
 ) -> tuple[str, set[State]]:
-    """The first harm that is found, if any, and the states that were seen."""
+    """Explore all reachable states and return the first violation (or "") and the visited states."""
     seen, open_ones = {first}, [first]
     while open_ones:
         state = open_ones.pop()
@@ -31,12 +31,12 @@ def search(
     return "", seen
 
 
-# The seal. Nodes 0, 1 and 2 give way to 2 and 3. Rounds are left out: a node votes once in a slot of its log, for any
-# value, and a majority for one value decides.
+# Model 1: the membership changes from nodes 0, 1 and 2 to nodes 2 and 3. There are no rounds. A node votes once per
+# slot of its log, for any value, and a majority for one value decides it.
 
 MEMBERS = "012", "23"
 VALUES = "aS", "b"
-"""Of each epoch. S is the seal."""
+"""The values that can be proposed in each epoch. S is the reconfiguration command."""
 SLOTS = 2
 
 
@@ -52,12 +52,12 @@ ERASED = Disk(-1)
 class World(NamedTuple):
     disks: tuple[Disk, ...] = (Disk(),) * 4
     sent: frozenset[tuple[int, int, str, str]] = frozenset()
-    """Epoch, slot, value and node of each vote."""
+    """The `(epoch, slot, value, node)` of each vote."""
     answered: str = ""
 
 
 def steps_of(world: World, node: str, mutant: str) -> Iterator[tuple[Disk, set[tuple[int, int, str, str]]]]:
-    """What the disk of a node can become, and the vote that it sends then."""
+    """Yield each possible next state of a node's disk, with the votes that the node sends."""
     disk = world.disks[int(node)]
     if disk == ERASED:
         if mutant == "id-is-enough":
@@ -75,7 +75,7 @@ def steps_of(world: World, node: str, mutant: str) -> Iterator[tuple[Disk, set[t
                 yield Disk(1, disk.applied + value), set()
             if value != "S" or mutant == "behind-a-seal":
                 yield disk._replace(applied=disk.applied + value), set()
-    if node in MEMBERS[1] and not disk.epoch:  # it fetches the state
+    if node in MEMBERS[1] and not disk.epoch:  # Fetch the state from a peer.
         yield from ((Disk(1, other.applied), set()) for other in world.disks if other.epoch == 1)
     arrived = [str(other) for other, one in enumerate(world.disks) if one.epoch == 1]
     if node not in MEMBERS[1] and (has_taken_over(MEMBERS[1], arrived) or (mutant == "leaves-at-once" and arrived)):
@@ -116,8 +116,8 @@ def test_each_rule_is_needed(mutant: str, harm: str) -> None:
     assert search(World(), worlds_after, harm_in, mutant)[0] == harm
 
 
-# The first leader, in one slot of the next log. The seal names node 1. Nodes 0 and 1 may each campaign once, at any
-# time. As in the engine, the first round of a node is its id, and a campaign has a higher one.
+# Model 2: one slot of the new log, with node 1 as the designated leader. Nodes 0 and 1 may each campaign once, at any
+# time. As in the engine, a node's first round is its ID, and a campaign uses a higher one.
 
 NODES = 3
 NAMED = 1
@@ -131,25 +131,25 @@ class Node(NamedTuple):
     rnd: int = NO_ROUND
     vote: Vote = NO_ROUND, ""
     role: str = ""
-    """Named, or a candidate. Only this is not on the disk."""
+    """Either "designated", "candidate" or empty. This is the only field that a restart clears."""
 
 
 class Log(NamedTuple):
     nodes: tuple[Node, ...]
     promises: frozenset[tuple[int, int, Vote]] = frozenset()
-    """Round, node and its last vote. The promise of a candidate is also its prepare."""
+    """Tuples of `(round, node, last vote)`. A candidate's own promise doubles as its Prepare."""
     accepts: frozenset[Vote] = frozenset()
     learns: frozenset[tuple[Vote, int]] = frozenset()
 
 
 def moves_of(log: Log, me: int, mutant: str) -> Iterator[tuple[Node, Log]]:
-    """What a node can become, and the log with what it sends then."""
+    """Yield each possible next state of a node, with the resulting sets of messages."""
     node, crnd = log.nodes[me], CAMPAIGNS.get(me, NO_ROUND)
 
     def proposals(rnd: int, values: str) -> Iterator[tuple[Node, Log]]:
         return ((node._replace(role=""), log._replace(accepts=log.accepts | {(rnd, value)})) for value in values)
 
-    yield node._replace(role="named" if mutant == "first-round-again" and me == NAMED else ""), log  # a restart
+    yield node._replace(role="named" if mutant == "first-round-again" and me == NAMED else ""), log  # Restart.
     if node.role == "named" and node.rnd == NO_ROUND:
         yield from proposals(crnd if mutant == "first-round-not-lowest" else me, "ab")
     for rnd in {crnd, *(rnd for rnd, _, _ in log.promises)}:

@@ -1,4 +1,4 @@
-"""RunMap and Ranges against slow, obvious models that keep every slot apart."""
+"""Property tests that compare `RunMap` and `RangeSet` with simple per-slot models."""
 
 from itertools import pairwise
 

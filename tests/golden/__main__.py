@@ -1,4 +1,4 @@
-"""Record everything anew: `make golden`."""
+"""Regenerate the golden files. Run with `make golden`."""
 
 import json
 import multiprocessing
@@ -11,7 +11,7 @@ from tests.golden import HERE, programs, shapes, simulated
 
 
 def main() -> None:
-    """Write all files of this folder that tests compare with."""
+    """Record the help texts, output schemas and simulator digests."""
     for program in (*shapes.PROGRAMS, "paxosnode"):
         (HERE / "help" / f"{program}.txt").write_text(shapes.help_text(program))
     with tempfile.TemporaryDirectory() as folder:

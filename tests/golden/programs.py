@@ -1,4 +1,4 @@
-"""What programs print as JSON for a real cluster, and how they end. Scripts rely on both."""
+"""Capture the JSON schemas and exit codes of the programs, which scripts depend on."""
 
 import os
 import subprocess
@@ -38,18 +38,18 @@ CALLS = [
     "paxosctl backup all.backup",
     "paxoscluster demo --world simulated --seed 1 --requests 20 --output json",
 ]
-"""At a bank of three nodes."""
+"""Commands to run against a three-node bank cluster."""
 
 OTHER_CALLS = {
     "kv": ["kvclient put hello world", "kvclient get hello", "kvclient list h"],
     "chat": ["chatclient --name ann post hall hello", "chatclient history hall", "chatclient rooms"],
     "auction": ["auctionclient start lot open", "auctionclient --id ann bid 10 lot", "auctionclient auctions"],
 }
-"""At a single node, by its application."""
+"""Commands to run against a single node, by application."""
 
 
 def observed(folder: Path) -> dict[str, Any]:
-    """Each call, made in turn at a cluster below `folder`: its exit code, and the shape of what it printed."""
+    """Run each command against a cluster in `directory`, and return its exit code and output schema."""
     found = _observed(folder / "bank", 1, CALLS)
     for application, calls in OTHER_CALLS.items():
         found |= _observed(folder / application, 0, calls)

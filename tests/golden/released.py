@@ -1,9 +1,8 @@
-"""Small clusters as a release leaves them behind: `python -m tests.golden.released`, once for each release.
+"""Record compatibility fixtures. Run `python -m tests.golden.released` once per release.
 
-For each engine one archive with the configuration, the data of node 1 (a snapshot, and commands behind it), a backup,
-one message of each kind that nodes send, and the `conversations` that node 1 has from there on. Later versions have to
-understand all that. [paxos_twisted/common/format_version.py] Each kind of frame of clients is in
-`tests/protocol/test_message_encoding.py`.
+Each engine's archive holds the configuration, node 1's data (a snapshot and later commands), a backup, one peer message
+of each type, and node 1's protocol transcripts. Later versions must be able to read all of them; see
+paxos_twisted/common/format_version.py. Client frames are covered by tests/protocol/test_message_encoding.py.
 """
 
 import shutil
@@ -41,14 +40,13 @@ from tests.golden.transcripts import (
 
 RELEASES = HERE / "released"
 VERSION = "0.2.0"
-"""Of the archives that this program records."""
+"""The release being recorded."""
 
 PAID = {17: 400, 18: 30}
-"""Account -> what it holds."""
 
 
 def messages(engine: str) -> dict[str, bytes]:
-    """The first message of each kind that is sent in some simulated runs."""
+    """Return the first encoded message of each type from several simulated runs."""
     found: dict[str, bytes] = {}
     send = SimNetwork.send
 
@@ -63,13 +61,13 @@ def messages(engine: str) -> dict[str, bytes]:
 
 
 def do(cluster: LocalCluster, program: str, *words: object) -> None:
-    """Run one of our programs."""
+    """Run a console script against `cluster`."""
     command = [Path(sys.executable).parent / program, "--config", cluster.config_path, *words]
     subprocess.run([str(word) for word in command], check=True)
 
 
 def talk_with_peers(cluster: LocalCluster) -> list[Turn]:
-    """Node 1 comes back to the others. One of them dies, and the other one takes a deposit of 5."""
+    """Record node 1 rejoining, one peer crashing and the other peer committing a deposit of 5."""
     config, others = cluster.config, cluster.members[1:]
     cluster.start(*others)
     cluster.wait_ready(*others)
@@ -84,7 +82,7 @@ def talk_with_peers(cluster: LocalCluster) -> list[Turn]:
 
 
 def record(cluster: LocalCluster) -> dict[str, bytes]:
-    """The files of an archive."""
+    """Exercise the cluster and return the archive's contents by file name."""
     config, folder = cluster.config, cluster.directory
     cluster.start()
     cluster.wait_ready()

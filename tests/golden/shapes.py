@@ -1,4 +1,4 @@
-"""What must not change by accident, as text that a diff can show: help texts, and what programs print as JSON."""
+"""Stable, diffable representations of help texts and JSON output."""
 
 import json
 from collections.abc import Iterator, Sequence
@@ -30,7 +30,7 @@ PROGRAMS: dict[str, click.Command] = {
 
 
 def help_of(name: str, command: click.Command) -> Iterator[str]:
-    """Everything that --help says of a command and those below it, without the layout that click's version decides."""
+    """Yield the help of a command and its subcommands, independent of Click's layout."""
     yield f"=== {name}"
     yield from (line.rstrip().replace("\b", "") for line in (command.help or "").splitlines())
     for parameter in command.params:
@@ -51,7 +51,7 @@ def help_of(name: str, command: click.Command) -> Iterator[str]:
 
 
 def help_text(program: str) -> str:
-    """All that the help of a program says."""
+    """Return a program's complete help text."""
     if program == "paxosnode":
         rows = [*Options.optParameters, *Options.optFlags]
         return "".join(f"--{name} {' '.join(str(word) for word in row if word is not None)}\n" for name, *row in rows)
@@ -59,8 +59,7 @@ def help_text(program: str) -> str:
 
 
 def shape(value: Any) -> Any:
-    """Keys and types of a JSON value: what scripts rely on. Numbers as keys (nodes, slots) and items of a list are
-    taken together."""
+    """Return the keys and types of a JSON value, merging list items and numerically keyed entries."""
     match value:
         case dict() if value and all(key.isdigit() for key in value):
             return {"<number>": _together(list(value.values()))}
@@ -89,7 +88,7 @@ def _either(shapes: Sequence[Any]) -> Any:
 
 
 def shape_of_output(text: str) -> Any:
-    """The shape of what a program printed: one JSON value, or one a line."""
+    """Return the schema of output that is one JSON document or JSON Lines."""
     try:
         return shape(msgspec.json.decode(text))
     except msgspec.DecodeError:

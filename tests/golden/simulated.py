@@ -1,4 +1,4 @@
-"""Digests of simulated runs, and the seeds that notice mutants."""
+"""Trace digests of simulated runs, and the first seed that detects each mutant."""
 
 from collections.abc import Callable
 from functools import cache
@@ -14,7 +14,7 @@ from paxos_twisted_lab.simulator.trace import Trace
 from tests.golden import HERE
 
 SEEDS = range(910_000, 910_008)
-"""Of each world."""
+"""The seeds recorded for each configuration."""
 
 WORLDS = [
     *(World(engine, application) for engine in sorted(SUBJECTS) for application in sorted(APPLICATIONS)),
@@ -23,7 +23,7 @@ WORLDS = [
 
 
 def _traced(play: Callable[[Trace], Run]) -> str:
-    """A run, which must be clean, as the digest of all that happened in it."""
+    """Run a simulation, assert that it passes and return its trace digest."""
     trace = Trace()
     run = play(trace)
     assert not run.error, f"seed {run.seed}: {run.error}"
@@ -31,38 +31,38 @@ def _traced(play: Callable[[Trace], Run]) -> str:
 
 
 def digest_of(world: World, seed: int) -> str:
-    """One seed of a world."""
+    """Return the trace digest for one seed of a configuration."""
     return _traced(lambda trace: run_seed(seed, trace, world=world))
 
 
 def digest_of_scenario(one: Scenario) -> str:
-    """The first seed of a named scenario."""
+    """Return the trace digest for seed 0 of a scenario."""
     return _traced(lambda trace: run_scenario(one, 0, trace))
 
 
 def name_of(world: World) -> str:
-    """The world's name in the recorded files."""
+    """Return the configuration's key in the golden file."""
     return f"{world.engine} {world.application} {world.nodes or ''}".strip()
 
 
 @cache
 def recorded(file: str) -> dict[str, str]:
-    """What was recorded: the name of a world, scenario or mutant -> its line."""
+    """Return the lines of a golden file, keyed by configuration, scenario or mutant name."""
     return {line.split(": ")[0]: line for line in (HERE / file).read_text().splitlines()}
 
 
 def line_of_world(world: World) -> str:
-    """What is recorded of a world."""
+    """Return a configuration's line in swarm.txt."""
     return f"{name_of(world)}: {' '.join(digest_of(world, seed) for seed in SEEDS)}"
 
 
 def line_of_scenario(name: str) -> str:
-    """What is recorded of a named scenario."""
+    """Return a scenario's line in scenarios.txt."""
     return f"{name}: {digest_of_scenario(SCENARIOS[name])}"
 
 
 def line_of_mutant(name: str) -> str:
-    """The first seed under which a mutant is noticed."""
+    """Return a mutant's line in mutants.txt, which records the first seed that detects it."""
     found = hunt(MUTANTS[name])
     assert found is not None, f"{name} was not noticed in {MUTANTS[name].seeds_max} seeds"
     assert not any(word in found[1].error for word in ("unexpected keyword", "positional arg")), f"{name} does not fit"

@@ -1,4 +1,4 @@
-"""What the programs say and print is what was recorded."""
+"""Compare help texts and program output with the golden files."""
 
 import json
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""What a release has written and said, this version reads; and what this version says, a release would."""
+"""Storage and wire compatibility with recorded releases."""
 
 import shutil
 import tarfile
@@ -21,7 +21,7 @@ from tests.golden.transcripts import ONE, Asked, Pages, Turn, balance, learn, pa
 
 @pytest.fixture(params=sorted(RELEASES.glob("*/*")), ids=lambda path: f"{path.parent.name}-{path.stem}")
 def released(request: pytest.FixtureRequest, tmp_path: Path) -> Config:
-    """An archive, unpacked into `tmp_path`."""
+    """Extract a release fixture into `tmp_path` and load its configuration."""
     with tarfile.open(request.param) as packed:
         packed.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12's Python has no filters
         packed.extractall(tmp_path)
@@ -30,7 +30,7 @@ def released(request: pytest.FixtureRequest, tmp_path: Path) -> Config:
 
 @pytest.fixture
 def config(released: Config, tmp_path: Path) -> Config:
-    """The same on ports that are free."""
+    """Return the release's configuration, remapped to free ports."""
     text = released.path.read_text()
     addresses = [address for node in released.nodes for address in (node.address, node.http)]
     for address, port in zip(addresses, free_ports(len(addresses)), strict=True):

@@ -1,11 +1,11 @@
-"""Whole conversations with node 1 of a released cluster: how they are recorded, and played against this version.
+"""Record protocol transcripts of node 1 and replay them against the current version.
 
-with peers      they greet and introduce themselves, one of them dies, and the other needs node 1's vote for a deposit
-with a client   node 1 is rescued, so that it serves alone: greeting, a request, its repetition, a bundle, a read
-with a learner  it asks for status, state and log; played from either side
+- Peers: after the handshakes, one peer crashes and the other needs node 1's vote for a deposit.
+- Client: with node 1 as the only member, a handshake, a request, a retry, a batch and a read.
+- Learner: requests for status, state and log. Either side can be replayed.
 
-What the others said is played byte for byte, but for the ports. What node 1 said has to come again; it may have more
-fields at its end, which a release skips. All is in clear text.
+Inbound frames are replayed byte for byte, apart from addresses and the settings digest. Outbound frames must match the
+recording, except for extra trailing fields, which older releases ignore. TLS is disabled.
 """
 
 import io
@@ -45,25 +45,24 @@ ONE = NodeId(1)
 WAIT_S = 30.0
 AGAIN_S = 0.3
 ACCOUNT = 19
-"""Gets all deposits of the conversations."""
+"""The account that receives all deposits in the transcripts."""
 
 VOTES = ("Promise", "Learn", "PreAcceptReply", "AcceptReply", "Ack")
-"""What node 1 says whenever it has heard the same. Heartbeats and the like depend on the clock."""
+"""Messages that depend only on node 1's input, unlike timer-driven ones such as heartbeats."""
 
 
 class Turn(msgspec.Struct, array_like=True):
-    """One frame."""
+    """One frame in a transcript."""
 
     line: str
-    """Its connection: "to 2" and "from 2" with node 2, or "client"."""
+    """The connection name, such as "to 2", "from 2" or "client"."""
     is_ours: bool
-    """Node 1 has said it."""
+    """Whether node 1 sent the frame."""
     payload: bytes
-    """Empty: the other side has ended."""
+    """The frame's contents, or empty if the connection closed."""
 
 
 def until(is_done: Callable[[], object]) -> None:
-    """Wait for it."""
     deadline = monotonic() + WAIT_S
     while not is_done():
         assert monotonic() < deadline, "it never came true"
@@ -72,7 +71,7 @@ def until(is_done: Callable[[], object]) -> None:
 
 @contextmanager
 def running(config: Config) -> Iterator[NodeService]:
-    """Node 1, in a thread of this process. Its random words are always the same: recorded peers repeat them."""
+    """Run node 1 in a thread, with fixed nonces because the recorded peers echo them."""
     reactor: Any = EPollReactor()
     with patch("secrets.token_hex", lambda size: "02" * size):
         node = make_node(
@@ -95,7 +94,7 @@ def running(config: Config) -> Iterator[NodeService]:
 
 
 def balance(node: NodeService) -> int:
-    """Of ACCOUNT."""
+    """Read the balance of `ACCOUNT` from the node's state machine."""
     assert node.parts is not None
     bank = node.parts.driver.state.application
     return int(blockingCallFromThread(node.reactor, bank.apply, BankOp(BALANCE, ACCOUNT), 0).balance)  # type: ignore[no-untyped-call]
@@ -103,7 +102,7 @@ def balance(node: NodeService) -> int:
 
 @contextmanager
 def rescued(config: Config) -> Iterator[NodeService]:
-    """Node 1 as a cluster of its own, which serves."""
+    """Run node 1 as a one-member cluster after a forced recovery."""
     done = CliRunner().invoke(main.cli, ["--config", str(config.path), "rescue", "1", "--yes"])
     assert done.exit_code == 0, done.output
     with running(config) as node:
@@ -116,7 +115,7 @@ def rescued(config: Config) -> Iterator[NodeService]:
 
 @contextmanager
 def tapped(config: Config) -> Iterator[list[Turn]]:
-    """All frames between node 1 and its peers; of its own only those that do not depend on the clock."""
+    """Capture node 1's inbound frames and deterministic outbound frames. The list is filled on exit."""
     frames: list[tuple[FrameReader, bool, bytes]] = []
     feed, send, lose = FrameReader.feed, FrameConnection.send, FrameConnection.connectionLost
 
@@ -148,7 +147,7 @@ def tapped(config: Config) -> Iterator[list[Turn]]:
 
 
 class Line:
-    """A connection with node 1."""
+    """A blocking, framed connection to node 1."""
 
     def __init__(self, connection: socket.socket) -> None:
         connection.settimeout(WAIT_S)
@@ -157,7 +156,7 @@ class Line:
         self._heard: list[Any] = []
 
     def hear(self) -> list[bytes]:
-        """The next frames."""
+        """Block until at least one frame arrives, and return the payloads."""
         while not (payloads := list(self._reader.feed(data := self.socket.recv(65536)))):
             if not data:
                 raise ConnectionError("node 1 has closed the connection")
@@ -168,8 +167,10 @@ class Line:
         self.socket.sendall(frame(payload))
 
     def expect(self, payload: bytes, repeat: Callable[[], object], *, counts_once: bool) -> None:
-        """Wait until node 1 has said this. It may have missed something: then `repeat` is called now and then.
-        `counts_once`: to be expected again, it must be said again."""
+        """Wait for a matching frame, calling `retransmit` periodically in case node 1 dropped its input.
+
+        If `consume` is true, the frame cannot satisfy a later expectation.
+        """
         wanted, since_s = _gist(payload), monotonic()
         deadline = since_s + WAIT_S
         while not (fitting := [one for one in self._heard if begins_with(one, wanted)]):
@@ -184,7 +185,7 @@ class Line:
 
 
 def _gist(payload: bytes) -> Any:
-    """Of an introduction only what does not depend on the moment."""
+    """Decode a payload, clearing the timing-dependent fields of a join handshake."""
     with suppress(msgspec.DecodeError):
         told = decode(payload, type=Introduction)
         told = msgspec.structs.replace(told, number=0, progress=0, wants_answer=False)
@@ -193,7 +194,7 @@ def _gist(payload: bytes) -> Any:
 
 
 def begins_with(new: Any, old: Any) -> bool:
-    """Whether a release reads the new value as the old one."""
+    """Return whether `new` equals `old`, ignoring extra trailing list items."""
     if isinstance(new, list) and isinstance(old, list):
         return len(new) >= len(old) and all(map(begins_with, new, old))
     return bool(new == old)
@@ -201,7 +202,7 @@ def begins_with(new: Any, old: Any) -> bool:
 
 @contextmanager
 def played(config: Config, recorded: Config) -> Iterator[Callable[[list[Turn]], None]]:
-    """Stand in for all others. Node 1 of `config` is the one of `recorded`, on other ports."""
+    """Yield a function that replays a transcript, translating `recorded` addresses to those of `config`."""
     swaps = [(recorded.shared.digest(), config.shared.digest())]
     swaps += [(str(old.address), str(new.address)) for old, new in zip(recorded.nodes, config.nodes, strict=True)]
     with ExitStack() as stack:
@@ -224,12 +225,13 @@ def played(config: Config, recorded: Config) -> Iterator[Callable[[list[Turn]], 
                 lines[name] = Line(stack.enter_context(made))
             return lines[name]
 
-        said: dict[str, list[bytes]] = {name.replace("to", "from"): [] for name in ports}  # by peers that live
+        # Payloads sent by each live peer.
+        said: dict[str, list[bytes]] = {name.replace("to", "from"): [] for name in ports}
 
         def repeat() -> None:
-            """As peers do: frames of two of them overtake each other, and node 1 ignores what comes too early."""
+            """Resend peer frames. Connections race with each other, and node 1 ignores early frames."""
             for name, payloads in said.items():
-                for payload in payloads[1:]:  # not the greeting
+                for payload in payloads[1:]:  # Skip the handshake.
                     line(name).say(payload)
 
         def play(turns: list[Turn]) -> None:
@@ -238,7 +240,7 @@ def played(config: Config, recorded: Config) -> Iterator[Callable[[list[Turn]], 
                 for old, new in swaps:
                     payload = payload.replace(old.encode(), new.encode())
                 if turn.is_ours:
-                    # A client that went on before a repetition is answered could get two answers in one frame.
+                    # Wait for each client reply. Otherwise two replies could be batched into one frame.
                     line(turn.line).expect(payload, repeat, counts_once=turn.line == "client")
                 elif payload:
                     line(turn.line).say(payload)
@@ -256,7 +258,7 @@ def _place(address: Address) -> tuple[str, int]:
 
 
 def talk_as_client(config: Config) -> list[Turn]:
-    """Have the conversation of a client. It pays 3 into ACCOUNT."""
+    """Record a client session that deposits a total of 3 into `ACCOUNT`."""
 
     def command(seq: int, kind: int, amount: int = 0) -> Command[BankOp]:
         return Command(ClientId(7), 0, seq, 1, BankOp(kind, ACCOUNT, amount))
@@ -273,7 +275,7 @@ def talk_as_client(config: Config) -> list[Turn]:
             command(3, BALANCE),
         ):
             line.say(encode(said))
-            sleep(0.3)  # until all is said
+            sleep(0.3)  # Let all replies arrive.
             turns += [Turn("client", False, encode(said)), *(Turn("client", True, one) for one in line.hear())]
     return turns
 
@@ -281,11 +283,11 @@ def talk_as_client(config: Config) -> list[Turn]:
 # HTTP
 
 Asked = list[tuple[str, bytes, bytes]]
-"""Path, question and answer."""
+"""The (path, request body, response body) of each HTTP exchange."""
 
 
 class Pages(NodeApi):
-    """Those of node 1. They note what is asked; and give recorded answers, if there are any."""
+    """An admin client for node 1 that records exchanges and can replay recorded responses."""
 
     def __init__(self, config: Config, recorded: Asked | None = None) -> None:
         super().__init__(ONE, config.node(ONE).http, WAIT_S)
@@ -305,7 +307,7 @@ class Pages(NodeApi):
 
 
 def learn(config: Config, pages: Pages, meanwhile: Callable[[], object] = lambda: None) -> int:
-    """Let a learner fetch the state, and then what has happened meanwhile. Returns what ACCOUNT holds there."""
+    """Have a learner load a snapshot and catch up on the log, then return its balance for `ACCOUNT`."""
     learner = Learner(NodeId(4), config.shared, lambda seats: {ONE: pages})
     learner.begin([pages.status()], "a new disk")
     meanwhile()
@@ -316,7 +318,7 @@ def learn(config: Config, pages: Pages, meanwhile: Callable[[], object] = lambda
 
 
 def parts_of(path: str, answer: bytes) -> Any:
-    """An answer, taken apart without the help of this version."""
+    """Decode a response without using the current version's schemas."""
     if path == "/status":
         return msgspec.json.decode(answer)
     if path == "/admin/archive":
@@ -325,8 +327,10 @@ def parts_of(path: str, answer: bytes) -> Any:
 
 
 def unfit(new: Any, old: Any, where: str) -> Iterator[str]:
-    """What a release could not read in a new answer, if it has given the old one. Commands and pieces of the state have
-    to be the same; dates and names only of the same kind."""
+    """Yield the differences that would prevent an older release from reading `new`.
+
+    Binary values, such as commands and snapshot chunks, must be equal. Other scalars need only have the same type.
+    """
     if isinstance(old, dict) and isinstance(new, dict):
         for key in old:
             yield from unfit(new[key], old[key], f"{where}.{key}") if key in new else [f"{where}.{key} is missing"]

@@ -1,4 +1,4 @@
-"""A cluster is archived while its nodes and the archive itself are restarted: what is there leads to the same state."""
+"""End-to-end tests of continuous archiving across restarts and membership changes."""
 
 import json
 import subprocess
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.integration
 @pytest.mark.parametrize("engine", ["multipaxos", "epaxos"])
 def test_an_archive_goes_on_whatever_is_restarted(tmp_path: Path, engine: str) -> None:
     folder = tmp_path / "archive"
-    has_gap = engine == "epaxos"  # each process of EPaxos counts slots in its own way
+    has_gap = engine == "epaxos"  # EPaxos slot numbers are local to each process.
 
     def balance(until: Point | None = None) -> int:
         state = Replay(read_archive(folder, until)).state
@@ -57,7 +57,7 @@ def test_an_archive_goes_on_whatever_is_restarted(tmp_path: Path, engine: str) -
                 cluster.wait_ready()
             deposit(200)
             archived(200)
-            if has_gap:  # it is told a moment after the new backup is there
+            if has_gap:  # The gap is reported shortly after the new backup appears.
                 cluster.until(lambda: "is missing" in hear(), 30, "the gap is not told")
         finally:
             first.terminate()
@@ -76,7 +76,7 @@ def test_an_archive_goes_on_whatever_is_restarted(tmp_path: Path, engine: str) -
 
 @pytest.mark.parametrize("engine", ["multipaxos", "epaxos", "primary-backup"])
 def test_nothing_is_missing_when_members_change(tmp_path: Path, engine: str) -> None:
-    """Two nodes leave, and come back as new ones, while clients write."""
+    """Remove two nodes and add them back with empty disks, under write load."""
     folder, end = tmp_path / "archive", tmp_path / "end.backup"
     with LocalCluster.create(tmp_path, engine=engine) as cluster, ExitStack() as programs:
         env = {"PAXOS_CONFIG": str(cluster.config.path)}

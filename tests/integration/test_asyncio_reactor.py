@@ -1,4 +1,4 @@
-"""A node also runs under twistd and on another reactor."""
+"""End-to-end test of nodes that run under twistd with the asyncio reactor."""
 
 import subprocess
 import sys

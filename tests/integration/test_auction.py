@@ -1,4 +1,4 @@
-"""Auctions on real processes: the twelve steps, a primary that dies, the screen."""
+"""End-to-end tests of the auction: the course scenario, failover, permissions and the terminal UI."""
 
 import json
 import os
@@ -44,7 +44,7 @@ def test_who_may_open_and_close_and_under_which_name_one_bids(tmp_path: Path) ->
         cluster.leader()
         succeed("paxosctl", *where, "certs", "make", "ann")
         succeed("paxosctl", *where, "users", "add", "ann")
-        at_rest(cluster)  # every node knows her
+        at_rest(cluster)  # Wait until every node has the new user.
         assert ann("start") == "not done: you may not do this: it needs the right 'auctioneer'\n"
         succeed("auctionclient", *where, "start")
         assert ann("bid", "120") == "success: 120 is the highest bid\n"

@@ -1,4 +1,4 @@
-"""The chat on real processes: the experiments of the text, the feed over a failover, the screen."""
+"""End-to-end tests of the chat: the course experiments, subscription failover and the terminal UI."""
 
 import json
 import os
@@ -53,7 +53,7 @@ def test_servers_start_in_any_order(order: tuple[NodeId, ...], tmp_path: Path) -
 
 @pytest.fixture
 def chat(tmp_path: Path) -> Iterator[LocalCluster]:
-    """A chat whose leader listens at a service address, too."""
+    """Start a chat cluster whose leader also listens on a service address."""
     cluster = LocalCluster.create(tmp_path / "chat", application="chat")
     (port,) = free_ports(1)
     for node in cluster.members:
@@ -67,7 +67,7 @@ def chat(tmp_path: Path) -> Iterator[LocalCluster]:
 
 
 def test_a_listener_misses_nothing_when_the_leader_dies(chat: LocalCluster, tmp_path: Path) -> None:
-    """The talker knows all nodes, the listener only the service address: whoever leads answers there."""
+    """Give the subscriber only the service address, which moves to the new leader."""
     talk = ["talk", "--output", "json", "--count", "20", "--every", "100ms", "--timeout", "30s"]
     listen = ["listen", "--from", "0", "--count", "20", "--output", "json"]
     listen += ["--nodes", (tmp_path / "service").read_text()]
@@ -99,7 +99,7 @@ def test_the_screen_shows_what_others_say_while_one_types(chat: LocalCluster) ->
             one.expect("nobody has said anything here yet")
         ann.sendline("is anybody here")
         bob.expect("ann: is anybody here")
-        ann.expect(r"ann\S*: is anybody here")  # one's own name is bold
+        ann.expect(r"ann\S*: is anybody here")  # The user's own name is bold.
         chat.kill(chat.leader())
         bob.sendline("I am, and a node is not")
         ann.expect("bob: I am, and a node is not")

@@ -1,4 +1,4 @@
-"""One real cluster: its processes, paxosctl against it, and what people see when nodes die. In this order."""
+"""End-to-end tests of `paxosctl`, `paxoscluster` and the web UI. They share one cluster and run in order."""
 
 import io
 import json
@@ -36,7 +36,7 @@ THREE = [NodeId(1), NodeId(2), NodeId(3)]
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    """Three nodes for all tests of this module. Each leaves them running."""
+    """Start the three-node cluster that this module shares. Tests must leave all nodes running."""
     with LocalCluster.create(tmp_path_factory.mktemp("live") / "cluster", name="live", more=STEADY) as made:
         made.start()
         made.wait_ready(timeout_s=WAIT_S)
@@ -46,7 +46,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
 
 @pytest.fixture
 def healed(cluster: LocalCluster) -> Iterator[LocalCluster]:
-    """The cluster for a test that breaks it."""
+    """Provide the shared cluster, and restore all of its nodes after the test."""
     yield cluster
     cluster.thaw(*cluster.members)
     cluster.start()
@@ -55,12 +55,12 @@ def healed(cluster: LocalCluster) -> Iterator[LocalCluster]:
 
 
 def ctl(cluster: LocalCluster, *words: object) -> str:
-    """paxosctl, with success."""
+    """Run `paxosctl`, assert success and return its output."""
     return succeed("paxosctl", "--config", cluster.config_path, *words)
 
 
 def local(cluster: LocalCluster, *words: object) -> str:
-    """paxoscluster, with success."""
+    """Run `paxoscluster`, assert success and return its output."""
     return succeed("paxoscluster", *words, "--dir", cluster.directory)
 
 
@@ -132,7 +132,8 @@ def test_whoever_watches_reads_how_a_leader_dies_and_another_one_takes_over(heal
     stories.look()
     succeed("bankclient", "--config", healed.config_path, "deposit", 5, 7)
     until("✓ decided")
-    until('Accept: Vote for "deposit 7 into account 5" in slot')  # before the only one dies that tells of it
+    # Only the leader reports this, so wait before killing it.
+    until('Accept: Vote for "deposit 7 into account 5" in slot')
     healed.kill(leader)
     for text in (
         "Learn: I have voted in slot",
@@ -143,7 +144,7 @@ def test_whoever_watches_reads_how_a_leader_dies_and_another_one_takes_over(heal
         "Promise: I promise round",
         "leads, in round",
     ):
-        until(text)  # each node is asked at a moment of its own
+        until(text)  # Nodes are polled at different times.
     assert "Heartbeat" not in out.getvalue()
 
 
@@ -178,7 +179,7 @@ def test_pages_of_the_cluster_hear_what_a_node_has_noted_and_others_do_not(clust
     assert asked is None
     assert slot >= 0
     assert f"Node {leader} leads" in text
-    assert "deposit" not in text  # nobody reads there what clients have written
+    assert "deposit" not in text  # Recordings must not contain client data.
 
 
 @pytest.mark.requires("chromium")
@@ -193,7 +194,7 @@ def test_the_live_page_goes_on_when_the_leader_dies_that_has_served_it(healed: L
         page.wait(
             f"document.querySelector('h1').innerText.startsWith('Node {successor} leads. Node {leader} is down.')"
         )
-        # Back to the moment of the death, by its sentence.
+        # Seek back to the crash by clicking its event.
         story = "[...document.querySelectorAll('.story button')]"
         death = f"{story}.findLast(one => one.innerText.includes('Node {leader} is dead.'))"
         page.wait(f"!!{death}")
@@ -205,7 +206,7 @@ def test_the_live_page_goes_on_when_the_leader_dies_that_has_served_it(healed: L
         page.wait(f"document.querySelector('h1').innerText.startsWith('Node {successor} leads.')")
         healed.start(leader)
         page.wait("document.querySelector('h1').innerText.includes('All nodes are up.')")
-        # The film opens from disk, a moment before the death, and goes on from there.
+        # The exported recording opens from disk and includes the crash.
         page.open(film.as_uri())
         page.wait(f"document.querySelector('nav')?.innerText.includes('recorded') && !!{death}")
         page.run(f"{death}.click()")
@@ -263,11 +264,11 @@ def test_a_transfer_is_done_once_though_its_leader_is_killed_by_a_click(healed: 
             page.open("about:blank")
             page.open(f"{address}/bank")
             page.wait(f"!!{client(1)}")
-            page.run(f"{client(1)}.requestSubmit()")  # deposit 100 into 1
+            page.run(f"{client(1)}.requestSubmit()")  # Deposit 100 into account 1.
             page.wait(f"!!{client(1)}.querySelector('.done')")
             click(*(f"Freeze node {node}" for node in followers))
             healed.until(lambda: {healed.state(node) for node in followers} == {FROZEN}, WAIT_S, "not frozen")
-            page.run(f"{client(2)}.requestSubmit()")  # transfer 10 from 1 to 2
+            page.run(f"{client(2)}.requestSubmit()")  # Transfer 10 from account 1 to account 2.
             page.wait(f"!!{client(2)}.querySelector('.waiting')")
             click(f"Kill node {leader}", *(f"Mend node {node}" for node in followers))
             said = page.wait(f"{client(2)}.querySelector('.done')?.innerText")
@@ -275,7 +276,7 @@ def test_a_transfer_is_done_once_though_its_leader_is_killed_by_a_click(healed: 
             page.wait(f"document.querySelector('h1').innerText.includes('Node {leader} is down.')")
             click(f"Mend node {leader}")
 
-            def is_started() -> bool:  # by whoever has started the others
+            def is_started() -> bool:  # The process that owns the cluster performs the restart.
                 healed.start_wanted()
                 return healed.state(leader) == RUNNING
 
@@ -358,7 +359,7 @@ def test_nothing_is_left_of_a_node_that_somebody_else_has_killed(healed: LocalCl
 
 
 def test_a_frozen_node_is_dead_to_others_and_thaws(tmp_path: Path) -> None:
-    with LocalCluster.create(tmp_path) as cluster:  # not a steady one: silence is to be noticed
+    with LocalCluster.create(tmp_path) as cluster:  # Use the default timeouts, so that the pause is detected.
         cluster.start()
         cluster.wait_ready(timeout_s=WAIT_S)
         leader = cluster.leader()
@@ -409,7 +410,7 @@ def test_a_node_that_cannot_start_is_reported_with_the_end_of_its_log(healed: Lo
     data.rename(aside)
     try:
         healed.start(NodeId(3))
-        healed.freeze(NodeId(1))  # that another one is not ready either says nothing
+        healed.freeze(NodeId(1))  # Another unready node must not mask the failure.
         with pytest.raises(ClusterError, match=r"node 3 has ended:(.|\n)*no data in"):
             healed.wait_ready(NodeId(1), NodeId(3), timeout_s=WAIT_S)
     finally:
@@ -419,7 +420,7 @@ def test_a_node_that_cannot_start_is_reported_with_the_end_of_its_log(healed: Lo
 
 @pytest.mark.parametrize("name", ["plain_sockets.py", "plain_sockets.mjs"])
 def test_a_client_on_plain_sockets_finds_the_next_leader(healed: LocalCluster, tmp_path: Path, name: str) -> None:
-    """The examples are for the first cluster of a newcomer. This one has another name, and other ports."""
+    """Run the example with its default cluster name and ports replaced by those of the test cluster."""
     program = sys.executable if name.endswith(".py") else shutil.which("node")
     if program is None:
         pytest.skip("there is no node here")
@@ -429,7 +430,7 @@ def test_a_client_on_plain_sockets_finds_the_next_leader(healed: LocalCluster, t
     for old, new in (
         ("clusters/local/certs", str(healed.config.certs)),
         ('"local"', '"live"'),
-        ("[1, 17, 100]", f"[1, {tmp_path.stat().st_ino}, 100]"),  # an account of its own
+        ("[1, 17, 100]", f"[1, {tmp_path.stat().st_ino}, 100]"),  # Use a unique account.
         ("7101 + (turn % 3)", f"{ports}[turn % 3]"),
         *((str(7101 + place), str(port)) for place, port in enumerate(ports)),
     ):
@@ -444,7 +445,7 @@ def test_a_client_on_plain_sockets_finds_the_next_leader(healed: LocalCluster, t
 
 
 def test_a_leader_that_was_waited_for_is_in_what_is_shown(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """On a busy machine there may be none again a moment later."""
+    """Simulate a busy host, where the leader can be lost again before the next poll."""
     cluster = LocalCluster.create(tmp_path / "c")
     roles = iter(["starting", "leader", "follower"])
     monkeypatch.setattr(cluster, "statuses", lambda: {NodeId(1): NodeStatus(cluster="c", node=1, role=next(roles))})
@@ -486,7 +487,7 @@ def test_a_detached_cluster_runs_by_itself_until_it_is_taken_down(tmp_path: Path
 
 
 def test_what_is_not_ours_is_left_alone(tmp_path: Path) -> None:
-    """The file of processes names a process that was started later under the same number: it must survive."""
+    """Record this process's PID with an earlier start time, as if the PID had been reused."""
 
     with LocalCluster.create(tmp_path / "c") as cluster:
         us = identify(os.getpid())

@@ -1,4 +1,4 @@
-"""The lab's three scenarios, on real processes. [Lab 5: test scenarios 1 to 3]"""
+"""Test scenarios 1 to 3 of Lab 5, run on real processes."""
 
 import json
 import re
@@ -19,19 +19,19 @@ WAIT_S = 60.0
 
 @pytest.fixture(params=["lab", "default"])
 def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LocalCluster]:
-    """Three fresh nodes: as the lab wants them (one slot at a time, the highest id leads), and as we do."""
-    more = f"{STEADY}reads_take_slots: true\n"  # the lab counts them
+    """Start three nodes with the lab profile (alpha 1, monarchical election) or the default profile."""
+    more = f"{STEADY}reads_take_slots: true\n"  # The lab counts reads as slots.
     with LocalCluster.create(tmp_path / "cluster", name="lab5", profile=request.param, more=more) as made:
         made.start()
         made.wait_ready(timeout_s=WAIT_S)
-        if request.param == "lab":  # another one leads until it is there
+        if request.param == "lab":  # Another node leads until node 3 is up.
             made.until(lambda: made.leader() == 3, WAIT_S, "the highest id does not lead")
         at_rest(made)
         yield made
 
 
 def bench(cluster: LocalCluster, *words: object) -> dict[str, Any]:
-    """Run the bench, which must have every transaction answered, and return its report."""
+    """Run the benchmark, check its history and return its report."""
     history = cluster.directory / "history.jsonl"
     words = ("--seed", 5, "--history", history, "--no-progress", "--output", "json", *words)
     report: dict[str, Any] = json.loads(succeed("bankclient", "--config", cluster.config_path, "--bench", *words))
@@ -40,7 +40,7 @@ def bench(cluster: LocalCluster, *words: object) -> dict[str, Any]:
 
 
 def test_1_two_clients_by_hand_one_of_them_redirected(cluster: LocalCluster) -> None:
-    """Two people type transactions; both were given the address of a node that does not lead."""
+    """Give two interactive clients the address of a follower."""
     leader = cluster.leader()
     follower = next(node for node in cluster.members if node != leader)
     address = cluster.config.addresses[follower]

@@ -1,6 +1,6 @@
-"""Every engine and every application on real processes: a crash in the middle, everything that clients saw checked.
+"""Crash tests with history checking for each engine and each application, on real processes.
 
-The simulator runs all pairs of them, see `tests/lab/simulator/test_swarm.py`.
+`tests/lab/simulator/test_swarm.py` covers all combinations in the simulator.
 """
 
 import json

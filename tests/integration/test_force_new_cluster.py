@@ -1,4 +1,4 @@
-"""Two disks of three are gone for good: the cluster goes on from the third one."""
+"""End-to-end tests of forced recovery after permanent quorum loss."""
 
 import re
 import shutil
@@ -25,14 +25,14 @@ def test_a_cluster_goes_on_from_one_disk_and_the_old_nodes_cannot_disturb_it(tmp
         cluster.start()
         cluster.wait_ready()
         succeed("bankclient", "deposit", 17, 100, env=env)
-        last = at_rest(cluster)[THREE].applied  # any two nodes may have answered the client
+        last = at_rest(cluster)[THREE].applied  # Node 3 may not have been in the write's quorum.
         cluster.kill(ONE)
         at_rest(cluster)
         assert "serves clients" in run("paxosctl", "rescue", 1, env=env).stderr
         cluster.kill_all()
         (tmp_path / "data/2").rename(tmp_path / "found")
         create(tmp_path / "data/2", cluster.config.shared.cluster, TWO)
-        cluster.start(TWO)  # a new disk does not help
+        cluster.start(TWO)  # An empty disk does not restore the quorum.
         cluster.until(lambda: isinstance(cluster.statuses()[TWO], NodeStatus), 60, "node 2 does not answer")
 
         told = run("paxosctl", "rescue", 3, text="n\n", env=env)
@@ -41,7 +41,7 @@ def test_a_cluster_goes_on_from_one_disk_and_the_old_nodes_cannot_disturb_it(tmp
         cluster.kill(TWO)
         (tmp_path / "data/2").rename(tmp_path / "new")
         (tmp_path / "found").rename(tmp_path / "data/2")
-        cluster.start()  # the disks were not lost after all, and their nodes are a majority
+        cluster.start()  # The old disks reappear, and form a quorum of the old membership.
 
         def is_refused(node: NodeId) -> bool:
             one = cluster.statuses()[node]

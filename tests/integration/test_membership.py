@@ -1,4 +1,4 @@
-"""Members change in a cluster of real processes."""
+"""End-to-end tests of membership changes."""
 
 import json
 import shutil
@@ -44,7 +44,7 @@ def test_a_new_node_learns_first_and_a_removed_one_sends_clients_on(tmp_path: Pa
 
         maintenance.empty(cluster, THREE)
         cluster.start()
-        for _ in range(2):  # it fetches the state, and then follows the log
+        for _ in range(2):  # The first write arrives by snapshot, the second through the log.
             succeed("bankclient", "deposit", 17, 100, env=env)
             cluster.until(has_learned, 60, "node 3 does not learn")
         lines = succeed("paxosctl", "members", env=env).splitlines()
@@ -58,7 +58,7 @@ def test_a_new_node_learns_first_and_a_removed_one_sends_clients_on(tmp_path: Pa
         def change(kind: str, **more: object) -> None:
             def is_taken() -> bool:
                 for api in cluster.apis.values():
-                    with suppress(NodeError):  # it does not lead, or not any more
+                    with suppress(NodeError):  # This node is not the leader.
                         return api.order("users", {"kind": kind, "name": "ann", **more}) is not None
                 return False
 
@@ -164,7 +164,7 @@ def test_three_become_five_then_seven_then_three(tmp_path: Path) -> None:
 
 
 def test_a_founder_restarts_with_the_file_of_a_change_that_is_still_to_come(tmp_path: Path) -> None:
-    """The file moves node 1. It has node 4 in place of node 3, which node 2 needs for a majority."""
+    """Restart node 2 with a file that moves node 1 and omits node 3, which it needs for a quorum."""
     with LocalCluster.create(tmp_path) as cluster:
         file, two = yaml.safe_load(cluster.config_path.read_text()), NodeId(2)
         cluster.start()
@@ -217,7 +217,7 @@ def test_a_node_moves_to_another_address(tmp_path: Path) -> None:
         program = [sys.executable, "-m", "paxos_twisted.server", "--config", str(moved), "--node-id", "3"]
         http = load(moved).node(THREE).http
         assert http is not None
-        with subprocess.Popen([*program, "--http", f"0.0.0.0:{http.port}"]) as process:  # as in a container
+        with subprocess.Popen([*program, "--http", f"0.0.0.0:{http.port}"]) as process:  # Bind as in a container.
             try:
                 cluster.until(lambda: status() is not None, 60, "node 3 does not answer at its new address")
                 half = tmp_path / "half.yml"
@@ -228,7 +228,8 @@ def test_a_node_moves_to_another_address(tmp_path: Path) -> None:
                 cluster.until(lambda: bool((now := status()) and now.ready), 60, "node 3 does not take part")
                 with pytest.raises(ClusterError, match="would move node 3, which does not answer there"):
                     maintenance.paxosctl(cluster.config.path, "members", "set")
-                with pytest.raises(ClusterError, match="in its own file"):  # also where a seal has named the members
+                # The check also applies after a reconfiguration.
+                with pytest.raises(ClusterError, match="in its own file"):
                     maintenance.paxosctl(half, "members", "set")
                 only_here = tmp_path / "only-here.yml"
                 only_here.write_text(moved.read_text().replace(str(http), f"localhost:{http.port}"))
@@ -249,7 +250,7 @@ def test_all_founders_but_one_move_at_once(tmp_path: Path, size: int) -> None:
         cluster.start()
         cluster.wait_ready()
         succeed("bankclient", "--config", path, "deposit", 17, 100)
-        for node, port in zip(file["nodes"][1:], free_ports(size - 1), strict=True):  # first one alone
+        for node, port in zip(file["nodes"][1:], free_ports(size - 1), strict=True):  # Restart after each move.
             node["address"] = f"127.0.0.1:{port}"
             path.write_text(yaml.safe_dump(file))
             cluster.kill_all()
@@ -285,7 +286,7 @@ def test_new_nodes_with_an_old_file_begin_no_cluster_while_a_later_member_runs(t
 
 
 def test_a_member_that_has_lost_its_disk_is_told_who_the_members_are(tmp_path: Path) -> None:
-    """Its file is old, and names no other member."""
+    """Restart the node with a stale configuration that names no other current member."""
     with LocalCluster.create(tmp_path, 2) as cluster:
         newest, old = tmp_path / "newest.yml", yaml.safe_load(cluster.config_path.read_text())
         cluster.start()
@@ -304,7 +305,7 @@ def test_a_member_that_has_lost_its_disk_is_told_who_the_members_are(tmp_path: P
 
 
 def test_a_member_that_knows_none_of_the_present_ones_finds_them_in_its_file(tmp_path: Path) -> None:
-    """It is away while all others are replaced."""
+    """Replace all other members while node 1 is down."""
     with LocalCluster.create(tmp_path, 4) as cluster:
         path, (_, *old), new = cluster.config.path, cluster.members[:5], cluster.members[5:]
         cluster.start()
@@ -326,7 +327,7 @@ def test_a_member_that_knows_none_of_the_present_ones_finds_them_in_its_file(tmp
 
 
 def test_a_node_that_has_left_remembers_later_members_and_is_not_rescued_beside_them(tmp_path: Path) -> None:
-    """The old file names only node 1, and in the end node 1 has never been in an epoch with a present member."""
+    """Use a configuration that names only node 1, which never shared an epoch with the final member."""
     with LocalCluster.create(tmp_path, nodes=3, engine="primary-backup") as cluster:
         path, old, two = cluster.config_path, tmp_path / "old.yml", NodeId(2)
         file = yaml.safe_load(path.read_text())
@@ -348,7 +349,7 @@ def test_a_node_that_has_left_remembers_later_members_and_is_not_rescued_beside_
         cluster.until(lambda: later() == [3], 60, "node 1 does not hear of the members")
         cluster.stop(ONE)
         (note := cluster.config.node(ONE).data_dir / LATER).rename(aside := tmp_path / LATER)
-        with pytest.raises(ClusterError, match="node 3 serves clients"):  # only node 2 knows that
+        with pytest.raises(ClusterError, match="node 3 serves clients"):  # Discovered through node 2.
             maintenance.paxosctl(old, "rescue", 1, "--yes")
         aside.rename(note)
         cluster.stop(two)

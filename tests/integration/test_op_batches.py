@@ -1,4 +1,4 @@
-"""A series is one request also when a node is killed while it is under way: applied once, answered whole."""
+"""End-to-end tests that operation batches are applied atomically and exactly once despite crashes."""
 
 import contextlib
 import json
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.integration
 
 WAIT_S = 60.0
 PAIRS = 4095
-"""Of a deposit and a transfer: together as long as a series may be."""
+"""Number of deposit and transfer pairs that fill a batch of the maximum size."""
 
 _frame: Any = msgspec.msgpack.Decoder(
     Answers[BankSeries.told_type] | Refused | NoLeader | Redirect | Unknown | ClientWelcome
@@ -42,7 +42,7 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
 
 
 class Connection:
-    """To one node, blocking."""
+    """A blocking client connection to one node."""
 
     def __init__(self, cluster: LocalCluster, node: int, client: ClientId) -> None:
         address = cluster.config.node(node).address
@@ -66,7 +66,7 @@ class Connection:
 
 
 def answer_to(cluster: LocalCluster, request: bytes, client: ClientId, seq: int) -> list[Any]:
-    """Repeat a request, wherever it has to go, until it is answered."""
+    """Resend a request to the current leader until it returns results."""
     until = time.monotonic() + WAIT_S
     while time.monotonic() < until:
         with contextlib.suppress(OSError, ClusterError):
@@ -78,7 +78,7 @@ def answer_to(cluster: LocalCluster, request: bytes, client: ClientId, seq: int)
                         case Answers(seq=answered, result=result) if answered == seq:
                             return list(result)
                         case Answers():
-                            pass  # an older one: the new leader decides again what the old one had left open
+                            pass  # A reply to an earlier request that the new leader recovered.
                         case reply:
                             assert not isinstance(reply, Refused) or reply.reason == "overloaded", reply
                             break
@@ -96,7 +96,7 @@ def test_a_leader_that_is_killed_amid_a_series_leaves_all_of_it_or_nothing(clust
         leader = cluster.leader()
         connection = Connection(cluster, leader, client)
         connection.socket.sendall(request)
-        time.sleep(0.004 * seq)  # some rounds kill it before it has read, some while it decides, some when it answers
+        time.sleep(0.004 * seq)  # Vary the crash point from before the read to after the decision.
         cluster.kill(leader)
         connection.socket.close()
         results = answer_to(cluster, request, client, seq)
@@ -110,7 +110,7 @@ def test_a_leader_that_is_killed_amid_a_series_leaves_all_of_it_or_nothing(clust
 
 @pytest.mark.parametrize("engine", ["epaxos", "primary-backup"])
 def test_batches_of_a_bench_survive_a_kill_on_every_engine(engine: str, tmp_path: Path) -> None:
-    """The node at which all clients are is killed; they repeat what they do not know, and each batch counts once."""
+    """Kill the node that serves all clients, so that they retry their in-flight batches."""
     history = tmp_path / "history.jsonl"
     with LocalCluster.create(tmp_path / "cluster", engine=engine, name="batches") as cluster:
         cluster.start()
@@ -121,7 +121,7 @@ def test_batches_of_a_bench_survive_a_kill_on_every_engine(engine: str, tmp_path
         kill = ("--at", 60, "--run", f"kill -9 {cluster.apis[served].status().pid}")
         clients = json.loads(succeed(*client, "--bench", *load, *kill))["clients"]
         assert [one["answered"] for one in clients] == [90, 90, 90]
-        # The kernel closes the connections of a killed process, or resets those with a request that it had not read.
+        # The kernel closes a killed process's connections, or resets those with unread data.
         assert any(one["reconnects"]["closed"] or one["reconnects"]["error"] for one in clients), clients
         cluster.start(served)
         cluster.wait_ready(timeout_s=WAIT_S)

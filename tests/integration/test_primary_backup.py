@@ -1,4 +1,4 @@
-"""Primary-backup replication on real processes: crashes, returns, two nodes, and the mode without partitions."""
+"""End-to-end tests of primary-backup replication: failover, rejoining and two-node clusters."""
 
 import json
 import time
@@ -20,7 +20,7 @@ WAIT_S = 60.0
 
 
 def status(cluster: LocalCluster, node: int) -> dict[str, Any]:
-    """Everything that a node says of itself; nothing when it does not answer."""
+    """Return a node's `/status`, or an empty dictionary if it is unreachable."""
     address = cluster.config.node(node).http
     assert address is not None
     try:
@@ -31,7 +31,6 @@ def status(cluster: LocalCluster, node: int) -> dict[str, Any]:
 
 
 def until(is_done: Callable[[], bool], what: str) -> None:
-    """Poll."""
     deadline = time.monotonic() + WAIT_S
     while not is_done():
         assert time.monotonic() < deadline, f"never: {what}"
@@ -39,25 +38,25 @@ def until(is_done: Callable[[], bool], what: str) -> None:
 
 
 def members(cluster: LocalCluster, node: int) -> list[int]:
-    """The view as a node knows it, the primary first."""
+    """Return the members of a node's current view, primary first."""
     view = status(cluster, node).get("view", {"primary": -1, "queue": []})
     return [view["primary"], *view["queue"]]
 
 
 def bank(cluster: LocalCluster, *words: object) -> str:
-    """bankclient, with success."""
+    """Run `bankclient`, assert success and return its output."""
     return succeed("bankclient", "--config", cluster.config_path, *words)
 
 
 def agree(cluster: LocalCluster) -> None:
-    """paxosctl verify finds nothing wrong."""
+    """Assert that `paxosctl verify` passes."""
     report = json.loads(succeed("paxosctl", "--config", cluster.config_path, "verify", "--output", "json"))
     assert report["verdict"] == "ok"
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    """Three nodes for the tests of this module that need no other number. Each leaves all of them in the view."""
+    """Start the three-node cluster that this module shares. Tests must leave all nodes in the view."""
     directory = tmp_path_factory.mktemp("primary-backup") / "cluster"
     with LocalCluster.create(directory, engine="primary-backup", name="pb", more=STEADY) as made:
         made.start()
@@ -134,7 +133,7 @@ def test_two_nodes_of_which_one_suffices_when_the_network_is_trusted(tmp_path: P
         assert members(cluster, 2) == [2]
         assert "no majority is asked who is primary" in cluster.log(NodeId(2)).read_text()
         cluster.start(NodeId(1))
-        # Node 2 takes it in first. Killed before node 1 hears of it, it would leave a node that must not go on alone.
+        # Node 2 installs the view first. If it crashed before node 1 did, node 1 could not safely continue alone.
         until(lambda: members(cluster, 1) == members(cluster, 2) == [2, 1], "node 1 has joined, and knows it")
         cluster.kill(NodeId(2))
         assert "15" in bank(cluster, "balance", 1)

@@ -1,4 +1,4 @@
-"""A cluster goes from this version to the next one, and back, and then for good."""
+"""End-to-end test of a rolling upgrade, a rollback and finalization."""
 
 from pathlib import Path
 
@@ -39,7 +39,7 @@ def test_what_is_new_begins_when_all_nodes_know_it(tmp_path: Path, monkeypatch: 
         refused = run("paxosctl", "members", "upgrade", env=env)
         assert refused.returncode == 1
         assert f"node 3 runs {__version__}, which does not know what is new" in refused.stderr
-        restart("", 2)  # one can go back
+        restart("", 2)  # Rollback is possible before finalization.
         restart(NEXT, 2, 3)
         deposit(300)
         places = {place_of(node.data_dir / DATABASE) for node in cluster.config.nodes}
@@ -47,7 +47,7 @@ def test_what_is_new_begins_when_all_nodes_know_it(tmp_path: Path, monkeypatch: 
         assert places & {place_of(node.data_dir / DATABASE) for node in cluster.config.nodes}, "no bridge was crossed"
         deposit(400, counted=1)
         assert {seen.format for seen in at_rest(cluster).values()} == {5}
-        restart(NEXT, 1, 2)  # from the new records
+        restart(NEXT, 1, 2)  # Recover from records in the new format.
         deposit(500, counted=2)
 
         cluster.stop(NodeId(3))

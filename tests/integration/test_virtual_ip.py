@@ -1,7 +1,7 @@
-"""The floating address really moves: three machines, a client that knows and reaches nothing but that address.
+"""End-to-end tests of virtual IP failover, with a client that can reach only the virtual IP.
 
-Each machine is a network namespace, and the switch between them is another one: this host's own network is not touched,
-and all of it is gone with the namespaces. The nodes are started with the commands that docs/operations.md shows.
+Each host and the switch is a network namespace, so the real host's network is unaffected. The nodes use the hook
+commands from the operations guide.
 """
 
 import contextlib
@@ -23,15 +23,14 @@ pytestmark = pytest.mark.integration
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "operations.md"
 FLOATING = "192.0.2.10"
-"""The page's."""
+"""The address used in the guide."""
 NODES = (1, 2, 3)
 CLIENT = 99
 PATIENCE_S = 30.0
-"""For what takes a second or two, on a busy machine."""
 
 
 def reason_why_not() -> str | None:
-    """What is missing here, in a sentence."""
+    """Return the reason these tests cannot run on this host, or None."""
     if os.geteuid() != 0:
         return "only root may make network namespaces"
     for command, package in (("ip", "iproute2"), ("arping", "iputils-arping")):
@@ -43,14 +42,14 @@ def reason_why_not() -> str | None:
 
 
 def documented(pattern: str) -> str:
-    """What the page says there."""
+    """Return the first group that `pattern` matches in the operations guide."""
     found = re.search(pattern, PAGE.read_text(encoding="utf-8"), re.DOTALL)
     assert found is not None, f"{PAGE} has nothing like {pattern}"
     return found[1]
 
 
 def hooks() -> list[str]:
-    """The options of the nodes that move the address."""
+    """Return the documented node options that move the virtual IP."""
     return [word for name in ("--on-lead", "--on-follow") for word in (name, documented(rf"{name} +'([^']+)'"))]
 
 
@@ -62,7 +61,7 @@ def until(is_so: Callable[[], bool], trouble: str) -> None:
 
 
 class Machines:
-    """Three machines with a node each, and a client's machine, at one switch."""
+    """Three server hosts and one client host, connected by a bridge."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -78,7 +77,7 @@ class Machines:
         (folder / "data").mkdir()
 
     def inside(self, machine: int, *words: str) -> list[str]:
-        """The command line that runs a command on a machine."""
+        """Build a command line that runs `args` in a host's namespace."""
         return ["ip", "netns", "exec", f"{self.name}-{machine}", *words]
 
     def plug_in(self) -> None:
@@ -92,7 +91,7 @@ class Machines:
             cable = ("type", "veth", "peer", "name", f"port{machine}", "netns", switch)
             _ip("-n", netns, "link", "add", "eth0", *cable)
             _ip("-n", switch, "link", "set", f"port{machine}", "master", "switch", "up")
-            # The client has no way to the nodes' own addresses: a redirection to one leads nowhere.
+            # The client has no route to the nodes' own addresses, so it cannot follow redirects.
             _ip("-n", netns, "address", "add", f"192.0.2.{machine}/{32 if machine == CLIENT else 24}", "dev", "eth0")
             _ip("-n", netns, "link", "set", "eth0", "up")
         _ip("-n", f"{self.name}-{CLIENT}", "route", "add", FLOATING, "dev", "eth0")
@@ -118,7 +117,6 @@ class Machines:
             )  # fmt: skip
 
     def keep_alive(self, node: int, config: Path) -> None:
-        """Start keepalived there."""
         files = ["--use-file", str(config)]
         for option in ("--pid", "--vrrp_pid", "--checkers_pid"):
             files += [option, str(self.folder / f"{option.strip('-')}-{node}")]
@@ -137,19 +135,19 @@ class Machines:
         return [int(pid) for pid in found.stdout.split()]
 
     def holders(self) -> list[int]:
-        """The machines that have the floating address."""
+        """Return the hosts that have the virtual IP."""
         return [node for node in NODES if FLOATING in _ip("-n", f"{self.name}-{node}", "-brief", "address")]
 
     def set_cable(self, node: int, state: str) -> None:
-        """Pull a machine's cable (down), or plug it in again (up)."""
+        """Set a host's switch port to "up" or "down"."""
         _ip("-n", f"{self.name}-0", "link", "set", f"port{node}", state)
 
     def forget_neighbours(self) -> None:
-        """The client's machine has to ask again who has the address."""
+        """Make the client resolve the virtual IP again."""
         _ip("-n", f"{self.name}-{CLIENT}", "neighbour", "flush", "all")
 
     def holder(self) -> int:
-        """Who has the address, once that is one machine. While it moves there may be two, or none."""
+        """Wait until exactly one host has the virtual IP, and return it."""
         found: list[int] = []
 
         def is_one() -> bool:
@@ -160,7 +158,7 @@ class Machines:
         return found[0]
 
     def client(self) -> "subprocess.Popen[str]":
-        """A bankclient that is told the floating address and nothing else, and takes commands through a pipe."""
+        """Start a `bankclient` that knows only the virtual IP and reads commands from a pipe."""
         start = "from paxos_twisted_client.cli.bankclient import main; main()"
         to = [
             "--nodes",
@@ -191,7 +189,7 @@ def _ip(*words: str) -> str:
 
 @pytest.fixture
 def network(tmp_path: Path) -> Iterator[Machines]:
-    """The machines; nothing runs there."""
+    """Create the namespaces without starting any nodes."""
     why = reason_why_not()
     if why is not None:
         pytest.skip(why)
@@ -205,7 +203,7 @@ def network(tmp_path: Path) -> Iterator[Machines]:
 
 @pytest.fixture
 def machines(network: Machines) -> Machines:
-    """With nodes that move the address."""
+    """Start nodes with the virtual IP hooks."""
     for node in NODES:
         network.start(node, "--first-start", *hooks())
     network.holder()
@@ -213,8 +211,10 @@ def machines(network: Machines) -> Machines:
 
 
 def deposits(client: "subprocess.Popen[str]", count: int, *, moves: bool = False) -> list[int]:
-    """Pay in 1 so many times, one after the other, and return what the account held after each. `moves`: the first one
-    may need several attempts, because the leader has just gone."""
+    """Make `count` sequential deposits of 1, and return the resulting balances.
+
+    Retries are allowed only for the first deposit, and only if `expect_failover` is set.
+    """
     assert client.stdin is not None
     assert client.stdout is not None
     held = []
@@ -234,7 +234,7 @@ def test_a_client_is_served_at_the_same_address_when_the_leader_is_killed(machin
         held = deposits(client, 20)
         machines.kill(old)
         held += deposits(client, 20, moves=True)
-        while machines.processes(old):  # the command that announced the address when this node began to lead
+        while machines.processes(old):  # Wait for the old leader's promotion hook to exit.
             held += deposits(client, 20)
         (new,) = set(machines.holders()) - {old}
         machines.start(old, *hooks())

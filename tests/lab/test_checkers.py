@@ -1,4 +1,4 @@
-"""The properties that every story must show: a run that is well, and every way in which it can be not."""
+"""Tests for the property checks that experiments use."""
 
 from typing import Any
 
@@ -21,7 +21,7 @@ def nodes(*found: NodeStatus) -> Statuses:
 
 
 BEFORE = nodes(status(1, 10), status(2, 10), status(3, 10))
-"""Then 100 requests are answered, and node 3 dies and comes back."""
+"""Statuses before a run in which 100 requests complete and node 3 restarts."""
 
 
 def after(commands: int = 110, changes: int = 2, slots: int = 110) -> Statuses:

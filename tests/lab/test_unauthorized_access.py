@@ -1,4 +1,4 @@
-"""A cluster with the default settings, and people who do not belong to it."""
+"""Tests that a cluster with default security settings rejects unauthorized access."""
 
 import json
 import shutil
@@ -44,7 +44,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
 
 
 class Eavesdropper:
-    """Listens at an address, and writes down what everybody says who comes."""
+    """A server that records the bytes received on each connection."""
 
     def __init__(self, place: tuple[str, int]) -> None:
         self.heard: list[bytes] = []
@@ -86,7 +86,7 @@ def test_nobody_tells_anything_to_whom_takes_the_place_of_a_dead_node(cluster: L
 
 
 def test_clients_of_others_are_told_why_they_are_refused(cluster: LocalCluster, tmp_path: Path) -> None:
-    """`others` has the same name; `clear` is a copy of our configuration without encryption."""
+    """One client trusts another CA with the same cluster name, and the other has TLS disabled."""
     others, clear = tmp_path / "others", tmp_path / "clear"
     LocalCluster.create(others)
     clear.mkdir()
@@ -152,7 +152,7 @@ def test_prometheus_may_look_until_it_is_removed(cluster: LocalCluster, tmp_path
 def test_a_user_may_do_what_the_operator_allows(cluster: LocalCluster) -> None:
     def ctl(*words: object) -> str:
         told = succeed("paxosctl", "-c", cluster.config_path, *words)
-        at_rest(cluster)  # ann may come to any node
+        at_rest(cluster)  # The next client may connect to any node.
         return told
 
     def ann(*words: object) -> str:
@@ -191,7 +191,7 @@ def test_a_user_may_do_what_the_operator_allows(cluster: LocalCluster) -> None:
 
 
 def test_clients_do_not_believe_a_node_whose_certificate_was_taken_back(cluster: LocalCluster, tmp_path: Path) -> None:
-    """A client that starts later has the file. One that runs with an older copy of the folder is told by the nodes."""
+    """A new client reads the revocation file. A running client with an old copy learns of it from the nodes."""
     certs = cluster.config.certs
     issue(certs, "local", {5: []})
     client = connect(cluster.config_path, "bank", identity=shutil.copytree(certs, tmp_path / "certs") / "operator.crt")
@@ -227,7 +227,7 @@ def test_the_certificate_of_a_node_that_is_no_member_is_taken_back(cluster: Loca
         "format": NEWEST,
         "members": [{"node": 4, "address": "127.0.0.1:1", "http": "", "identity": ""}],
     }
-    with pytest.raises(NodeRefused, match="node 4 was logged out"):  # peers look at the name in a certificate only
+    with pytest.raises(NodeRefused, match="node 4 was logged out"):  # Peers check only the name in a certificate.
         cluster.apis[cluster.leader()].order("members", order)
 
 
@@ -240,7 +240,8 @@ def test_a_certificate_from_a_clock_that_was_ahead_is_taken_back(cluster: LocalC
     users = "paxosctl", "-c", cluster.config_path, "users"
     cluster.apis[node.id].order("users", {"kind": "set", "name": "cleo", "rights": ["observe"]})
     thief.status()
-    cluster.apis[node.id].order("users", {"kind": "log-out", "name": "cleo"})  # by somebody who does not know of it
+    # Revoke without knowledge of the postdated certificate.
+    cluster.apis[node.id].order("users", {"kind": "log-out", "name": "cleo"})
     with pytest.raises(NodeRefused, match="is dated ahead"):
         thief.status()
     succeed(*users, "log-out", "cleo")
@@ -268,11 +269,12 @@ def test_whoever_sees_all_packets_reads_nothing(cluster: LocalCluster) -> None:
     is_over = threading.Event()
 
     def listen() -> None:
-        """All the time, and to this cluster only: other tests send more than the system keeps."""
+        """Capture this cluster's packets continuously, since other tests' traffic could overflow the buffer."""
         while not is_over.is_set():
             with suppress(TimeoutError):
                 packet = wire.recv(65536)
-                if len(packet) > 38 and ports.intersection(struct.unpack_from("!HH", packet, 34)):  # Ethernet, IPv4
+                # The TCP ports follow the Ethernet and IPv4 headers.
+                if len(packet) > 38 and ports.intersection(struct.unpack_from("!HH", packet, 34)):
                     packets.append(packet)
 
     def sees_clear_text() -> bool:

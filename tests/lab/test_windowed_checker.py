@@ -1,4 +1,4 @@
-"""Every application can be drawn, read and judged window after window, and a lie is found in its window."""
+"""Tests for windowed history checking with each application."""
 
 from random import Random
 from typing import Any
@@ -17,7 +17,7 @@ KEYS = 6
 
 
 class Played:
-    """Clients of one application that are served one after the other."""
+    """A driver that applies generated operations directly to an application, one at a time."""
 
     def __init__(self, name: str, seed: int = 1) -> None:
         self.application = APPLICATIONS[name].state_machine()
@@ -62,7 +62,7 @@ def test_a_state_that_changes_between_two_windows_is_found(name: str) -> None:
     played = Played(name)
     judge = Judge(name)
     assert judge.check(*played.window()).outcome is Outcome.OK
-    for table in played.application.tables():  # everything is forgotten
+    for table in played.application.tables():  # Erase the state.
         table.take_over(table.like())
     played.application.derive()
     assert judge.check(*played.window()).outcome is Outcome.VIOLATION

@@ -1,4 +1,4 @@
-"""Every expression of every dashboard and rule, as Prometheus and Grafana get it, and what may be named in it."""
+"""The PromQL expressions in the dashboards and rules, and the series that they may reference."""
 
 import json
 from pathlib import Path
@@ -23,27 +23,26 @@ Json = Any
 
 
 class Expression(NamedTuple):
-    """One expression and where it stands."""
+    """A PromQL expression and the panel or rule that contains it."""
 
     where: str
     expr: str
     empty_when: str = ""
-    """Why it may give nothing in a crash test."""
+    """The condition under which an empty result is expected."""
 
 
 def load(path: Path) -> Json:
-    """A dashboard as committed."""
     return json.loads(path.read_text(encoding="utf-8"))
 
 
 def panels(dashboard: Json) -> list[Json]:
-    """Its panels, without headings; also those below closed ones."""
+    """Return a dashboard's panels, including those in collapsed rows but not the rows themselves."""
     inside = (panel for row in dashboard["panels"] for panel in row.get("panels", ()))
     return [*(panel for panel in dashboard["panels"] if panel["type"] != "row"), *inside]
 
 
 def of_dashboards() -> list[Expression]:
-    """Expressions of panels and annotations."""
+    """Return the expressions of all panels and annotations."""
     several = (value if isinstance(value, tuple) else (value,) for value in vars(queries).values())
     asked = (query for values in several for query in values if isinstance(query, queries.Query))
     reasons = {query.expr: query.empty_when for query in asked}
@@ -60,7 +59,7 @@ def of_dashboards() -> list[Expression]:
 
 
 def of_rules(key: str) -> list[Expression]:
-    """Expressions of rules; `key` is record or alert."""
+    """Return the expressions of all rules of one type, "record" or "alert"."""
     return [
         Expression(rule[key], rule["expr"])
         for path in sorted(RULES.glob("*.yml"))
@@ -71,17 +70,17 @@ def of_rules(key: str) -> list[Expression]:
 
 
 TARGET_LABELS = frozenset({"cluster", "node", "instance", "job"})
-"""Of everything that is scraped, see paxos_twisted/cli/prometheus_sd.py."""
+"""Labels attached to every scraped series; see paxos_twisted/cli/prometheus_sd.py."""
 
 
 def known() -> dict[str, dict[str, tuple[str, ...] | None]]:
-    """Every series that there is: name -> label -> its values, None if they are known only at run time."""
+    """Map each series to its labels, and each label to its declared values or None if they are dynamic."""
     free: dict[str, tuple[str, ...] | None] = dict.fromkeys(TARGET_LABELS)
     series: dict[str, dict[str, tuple[str, ...] | None]] = {
         "up": free,
         "scrape_duration_seconds": free,
-        "node_time_seconds": free,  # of node-exporter
-        "paxos_backup_timestamp_seconds": free,  # of ansible/roles/backup
+        "node_time_seconds": free,  # From node-exporter.
+        "paxos_backup_timestamp_seconds": free,  # From ansible/roles/backup.
         "paxos_backup_tried_timestamp_seconds": free,
         "ALERTS": {**free, "alertname": None, "severity": None, "alertstate": ("pending", "firing")},
         "ALERTS_FOR_STATE": {**free, "alertname": None, "severity": None},
@@ -102,5 +101,5 @@ def known() -> dict[str, dict[str, tuple[str, ...] | None]]:
 
 
 def of_process(registry: CollectorRegistry) -> list[tuple[str, tuple[str, ...]]]:
-    """Samples that prometheus_client itself gives: name, labels."""
+    """Return the name and label names of each sample from prometheus_client's built-in collectors."""
     return [(sample.name, tuple(sample.labels)) for metric in registry.collect() for sample in metric.samples]

@@ -1,4 +1,4 @@
-"""A real Prometheus with the project's own configuration; a test is skipped where it is not installed."""
+"""A Prometheus server for tests, which are skipped if it is not installed."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -13,7 +13,7 @@ __all__ = ["Prometheus", "running", "until"]
 
 @contextmanager
 def running(folder: Path, targets: str, **more: str) -> Iterator[Prometheus]:
-    """Prometheus, scraping these targets (`more`: of other jobs, by the name of their file)."""
+    """Run Prometheus with the given node targets. `extra_targets` adds target files by name."""
     try:
         with prometheus(folder, {"paxosnode": targets, **more}) as api:
             yield api

@@ -1,4 +1,4 @@
-"""Which metrics and labels an expression names. Not a parser of PromQL: just enough of one for ours."""
+"""A minimal PromQL scanner that extracts metric and label names from the project's expressions."""
 
 import re
 from typing import NamedTuple
@@ -21,25 +21,25 @@ OTHER_WORDS = {"and", "or", "unless", "bool", "offset"}
 
 
 class Selector(NamedTuple):
-    """metric{label op "value", …}"""
+    """A series selector: a metric name and its (label, operator, value) matchers."""
 
     metric: str
     matchers: tuple[tuple[str, str, str], ...]
 
 
 class Named(NamedTuple):
-    """What an expression names."""
+    """The selectors and grouping labels in an expression."""
 
     selectors: list[Selector]
     labels: set[str]
-    """In `by (…)`, `on (…)` and the like."""
+    """The labels in clauses such as `by (...)` and `on (...)`."""
 
 
 def named(expr: str) -> Named:
-    """Metrics with their matchers, and labels of groupings.
+    """Extract the selectors and grouping labels from an expression.
 
     Raises:
-        ValueError: a character that does not occur in PromQL.
+        ValueError: The expression contains an unexpected character.
     """
     tokens = []
     for match in TOKEN.finditer(expr):

@@ -1,6 +1,6 @@
-"""A made-up cluster as Prometheus would have scraped it, second by second, and what the rules say about it.
+"""Synthetic cluster metrics for testing the rule files with promtool.
 
-A test changes the series of a healthy cluster, and promtool evaluates the real rule files on them.
+Each test starts from the per-second samples of a healthy cluster and modifies them.
 """
 
 import json
@@ -17,14 +17,14 @@ from prometheus.thresholds import JOB, MACHINES
 
 SLOTS_PER_S = 1000
 BUCKETS = ("0.01", "0.1", "1.0", "+Inf")
-"""Bounds that these tests need: fast, just fast enough, too slow, hopeless."""
+"""Histogram bounds below, at and above the 0.1 s alert threshold."""
 
 Value = float | None
-"""None: no sample, because the scrape failed."""
+"""A sample, or None if the scrape failed."""
 
 
 class Lab:
-    """Three nodes (node 1 leads) that serve clients for `seconds`, and their machines."""
+    """Node and host metrics of a healthy cluster, led by node 1, over `seconds` of steady load."""
 
     def __init__(self, seconds: int, cluster: str = "lab", nodes: int = 3) -> None:
         self.seconds = seconds
@@ -56,18 +56,18 @@ class Lab:
         self.slow("paxos_reactor_lag_seconds", node, share=0.005)
 
     def key(self, metric: str, **labels: object) -> str:
-        """A series as it is written in PromQL."""
+        """Return a series name in PromQL notation."""
         texts = (f'{name}="{value}"' for name, value in sorted({"cluster": self.cluster, **labels}.items()))
         return f"{metric}{{{', '.join(texts)}}}"
 
     def set(self, metric: str, value: Any, start: int = 0, stop: int | None = None, **labels: object) -> None:
-        """Give a series a value (or what a function of the second says) in the seconds [start, stop)."""
+        """Set a series to a constant, or to a function of time, during the seconds [start, stop)."""
         values = self.series.setdefault(self.key(metric, **labels), [None] * self.seconds)
         for second in range(start, self.seconds if stop is None else stop):
             values[second] = value(second) if callable(value) else value
 
     def slow(self, histogram: str, node: int, share: float, start: int = 0) -> None:
-        """From `start` on this share of 1000 observations a second falls above 0.1 s, the rest below 0.01 s."""
+        """From `start`, put `fraction` of the observations above 0.1 s and the rest below 0.01 s."""
         for bound in BUCKETS:
             per_s = 1000 * (1 if float(bound) > 0.1 else 1 - share)
             key = self.key(f"{histogram}_bucket", node=node, le=bound)
@@ -76,7 +76,7 @@ class Lab:
                 self.series[key][second] = before + per_s * (second - start + 1)
 
     def down(self, node: int, start: int, stop: int | None = None, *, is_seen: bool = False) -> None:
-        """The node answers no scrapes in [start, stop), and unless it `is_seen` the others have no link to it."""
+        """Fail a node's scrapes during [start, stop), and disconnect it unless `stays_connected` is true."""
         end = self.seconds if stop is None else stop
         for key, values in self.series.items():
             is_of_node = f'node="{node}"' in key and MACHINES not in key
@@ -86,7 +86,7 @@ class Lab:
                 values[start:end] = [0.0 if value is not None else None for value in values[start:end]]
 
     def lead(self, leader: int, start: int) -> None:
-        """From `start` on this node leads (0: none does), and the others follow it. Each of them counts a change."""
+        """Change the leader on all nodes from `start`. A leader of 0 means none."""
         for node in self.nodes:
             changes = self.series[self.key("paxos_leader_changes_total", node=node, cause="round")]
             for second in range(start, self.seconds):
@@ -98,12 +98,12 @@ class Lab:
             self.set("paxos_proposals_open", 10 if node == leader else 0, start, node=node)
 
     def forget(self, node: int) -> None:
-        """The node is no target of Prometheus."""
+        """Remove all of a node's series, as if it were not a scrape target."""
         self.series = {key: values for key, values in self.series.items() if f'node="{node}"' not in key}
 
 
 def written(values: Sequence[Value]) -> str:
-    """Values as promtool reads them. The first missing one is a stale marker, as after a failed scrape."""
+    """Format samples for promtool. A gap starts with a staleness marker, as after a failed scrape."""
     words = []
     for index, value in enumerate(values):
         is_first = value is None and index > 0 and values[index - 1] is not None
@@ -112,16 +112,12 @@ def written(values: Sequence[Value]) -> str:
 
 
 def firing(alert: str, summary: str, **labels: str) -> dict[str, Any]:
-    """An alert that is expected to fire."""
+    """Describe an alert that is expected to fire."""
     return {"alert": alert, "summary": summary, "labels": labels}
 
 
 def check_alerts(folder: Path, lab: Lab, seconds: Sequence[int], expected: Sequence[dict[str, Any]]) -> None:
-    """Exactly the expected alerts fire at each of the seconds.
-
-    Raises:
-        AssertionError: what promtool printed.
-    """
+    """Assert that exactly the expected alerts are firing at each of the given seconds."""
     rules = {alert.name: alert for alert in ALERTS}
     samples, alerts = [], []
     for one in expected:
@@ -148,11 +144,7 @@ def check_alerts(folder: Path, lab: Lab, seconds: Sequence[int], expected: Seque
 
 
 def check_values(folder: Path, lab: Lab, second: int, expected: Mapping[str, float]) -> None:
-    """Recorded series of the cluster have these values at that second.
-
-    Raises:
-        AssertionError: what promtool printed.
-    """
+    """Assert that the cluster-level recorded series have the expected values at `second`."""
     tests = [
         {"expr": name, "eval_time": f"{second}s", "exp_samples": [{"labels": lab.key(name), "value": value}]}
         for name, value in expected.items()
@@ -167,8 +159,8 @@ def _promtool(folder: Path, lab: Lab, **tests: list[dict[str, Any]]) -> None:
         "evaluation_interval": "1s",
         "tests": [{"interval": "1s", "input_series": series, **tests}],
     }
-    file = folder / "test.yml"  # JSON is YAML, and written ten times as fast
+    file = folder / "test.yml"  # JSON is valid YAML and much faster to write.
     file.write_text(json.dumps(content), encoding="utf-8")
-    env = os.environ | {"GOGC": "400"}  # it collects its garbage less often, and takes a fifth less time
+    env = os.environ | {"GOGC": "400"}  # Less frequent GC makes promtool about 20% faster.
     done = subprocess.run(["promtool", "test", "rules", file], env=env, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -1,4 +1,4 @@
-"""Each alert fires when it should, says what it should, and keeps quiet otherwise."""
+"""Firing and non-firing cases for every alert."""
 
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -33,7 +33,7 @@ def majority_down(lab: Lab) -> None:
 
 
 def majority_cut_off(lab: Lab) -> None:
-    """All answer scrapes, but no node has a link to another."""
+    """Disconnect all nodes from each other while their scrapes succeed."""
     for node in lab.nodes:
         for peer in lab.nodes:
             if peer != node:
@@ -84,7 +84,7 @@ def idle(lab: Lab) -> None:
 
 
 def slow(histogram: str, share: float) -> Callable[[Lab], None]:
-    """From second 30 on this share of the observations at node 2 takes more than 0.1 s."""
+    """Make `fraction` of node 2's observations exceed 0.1 s from second 30."""
     return lambda lab: lab.slow(histogram, 2, share, 30)
 
 
@@ -113,7 +113,7 @@ def disk(free: float) -> Callable[[Lab], None]:
 
 
 def certificate(end: float) -> Callable[[Lab], None]:
-    """Time begins with 0 here."""
+    """Set node 2's certificate expiry. Test time starts at the Unix epoch."""
     return lambda lab: lab.set("paxos_certificate_end_timestamp_seconds", end, 0, node=2)
 
 
@@ -122,7 +122,7 @@ def skew(seconds: float) -> Callable[[Lab], None]:
 
 
 def backup(age_s: int, done: str = "") -> Callable[[Lab], None]:
-    """The last one, at second 0; then its machine goes away. `done`: it was not made then, but "tried_"."""
+    """Report a backup `age_s` old, then stop scraping its host. `infix` selects the metric."""
     return lambda lab: lab.set(f"paxos_backup_{done}timestamp_seconds", -age_s, 0, 50, node="monitor", job=MACHINES)
 
 
@@ -131,7 +131,7 @@ def nothing_scraped(lab: Lab) -> None:
 
 
 def no_families(lab: Lab) -> None:
-    """Something else answers on the port of node 2."""
+    """Simulate an unrelated exporter on node 2's port."""
     lab.series = {key: row for key, row in lab.series.items() if 'node="2"' not in key or key.startswith("up{")}
 
 
@@ -328,15 +328,14 @@ def test_keeps_quiet(tmp_path: Path, change: Callable[[Lab], None], seconds: Seq
 @pytest.mark.parametrize("nodes", [3, 5])
 @pytest.mark.requires("promtool")
 def test_a_rolling_restart_keeps_quiet(tmp_path: Path, nodes: int) -> None:
-    """One node after the other, each down for twelve seconds; leadership moves at every one of them, which is more
-    than should happen."""
+    """Each node is down for twelve seconds, with a leader change at every restart (the worst case)."""
     lab = Lab(60 + 30 * nodes + 60, nodes=nodes)
     for node in lab.nodes:
         start = 30 + 30 * node
         lab.lead(node % nodes + 1, start - 1)
         lab.down(node, start, start + 12)
         changes = lab.series[lab.key("paxos_leader_changes_total", node=node, cause="round")]
-        for second in range(start + 12, lab.seconds):  # counts from 0, and finds the leader
+        for second in range(start + 12, lab.seconds):  # The counter resets, then counts discovering the leader.
             changes[second] = 1.0
     check_alerts(tmp_path, lab, range(30, lab.seconds, 3), [])
 

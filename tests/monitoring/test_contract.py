@@ -1,5 +1,6 @@
-"""Every expression of every dashboard and rule gives data when a real Prometheus watches a real cluster whose leader is
-killed under load. Takes about half a minute, once for all tests of this file.
+"""Check that dashboard and rule expressions return data during a real failover under load.
+
+The shared fixture takes about 30 seconds.
 """
 
 import re
@@ -28,30 +29,30 @@ CLIENTS = 4
 RATE = 200
 SECONDS = 15
 PATIENCE_S = 30.0
-"""For what takes a second or two on a machine with nothing else to do."""
+"""A generous timeout for steps that take a second or two on an idle host."""
 
 MAY_FIRE = {
     "PaxosClientLatencyHigh": "the machine that runs the tests may be busy",
     "PaxosFsyncSlow": "its disk may be, too",
     "PaxosReactorBlocked": "and its processors",
 }
-"""Alerts whose expressions may give something although the cluster is well."""
+"""Alerts whose conditions may hold even though the cluster is healthy."""
 
 
 class Crash(NamedTuple):
-    """What has been watched."""
+    """A completed failover and the Prometheus server that recorded it."""
 
     prometheus: Prometheus
     start: float
     end: float
     killed: int
     leader: int
-    """After the crash."""
+    """The leader after the crash."""
 
 
 @pytest.fixture(scope="module")
 def crash(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Crash]:
-    """A cluster under load, its leader killed and started again, and Prometheus, which has seen all of it."""
+    """Kill and restart the leader of a loaded cluster while Prometheus scrapes it."""
     cluster = LocalCluster.create(tmp_path_factory.mktemp("cluster"), f=1, name=NAME, more=STEADY)
     (port,) = free_ports(1)
     clients = f'- targets: ["127.0.0.1:{port}"]\n  labels: {{cluster: {NAME}}}\n'
@@ -82,7 +83,7 @@ def crash(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Crash]:
 
 
 def filled(expr: str) -> str:
-    """An expression as Grafana sends it."""
+    """Substitute dashboard variables, as Grafana does."""
     values = {"$cluster": NAME, "$node": ".+", "$__rate_interval": "5s", "$__interval": "5s"}
     for variable, value in values.items():
         expr = expr.replace(variable, value)
@@ -101,7 +102,7 @@ def test_expression_gives_data(crash: Crash, expression: Expression) -> None:
 
 @pytest.mark.parametrize("expression", of_rules("alert"), ids=[each.where for each in of_rules("alert")])
 def test_alert_is_quiet_when_the_cluster_is_well_again(crash: Crash, expression: Expression) -> None:
-    if expression.where not in MAY_FIRE:  # one scrape may fail on a busy machine; the next one mends that
+    if expression.where not in MAY_FIRE:  # Poll, because a single scrape may fail on a busy host.
         until(lambda: not crash.prometheus.now(expression.expr), PATIENCE_S, f"{expression.where} is quiet")
 
 
@@ -121,7 +122,7 @@ def test_prometheus_evaluates_every_rule_without_trouble(crash: Crash) -> None:
     slow = {group["name"] for group in groups}
 
     def have_kept_up() -> bool:
-        """Each group at least once: on a busy machine any one turn may take long."""
+        """Require one timely evaluation per group, since any single one may be slow on a busy host."""
         now = crash.prometheus.get("rules")["groups"]
         slow.difference_update(group["name"] for group in now if group["evaluationTime"] < group["interval"])
         return not slow
@@ -132,13 +133,12 @@ def test_prometheus_evaluates_every_rule_without_trouble(crash: Crash) -> None:
 def test_all_nodes_are_scraped_under_their_names(crash: Crash) -> None:
     targets = crash.prometheus.get("targets?state=active")["activeTargets"]
     assert sorted(target["labels"]["node"] for target in targets if target["labels"]["job"] == JOB) == ["1", "2", "3"]
-    infos = crash.prometheus.now("last_over_time(paxos_node_info[1h])")  # the very last scrape may have been too slow
+    infos = crash.prometheus.now("last_over_time(paxos_node_info[1h])")  # The latest scrape may have timed out.
     assert {labels["node"] for labels, _ in infos} == {"1", "2", "3"}
     assert not any("exported_node" in labels for labels, _ in infos)
 
 
 def test_the_crash_is_seen(crash: Crash) -> None:
-    """The killed leader was down, another node leads, and the time when it took over lies within the test."""
     api = crash.prometheus
     assert api.numbers(f'{NODE_UP}{{node="{crash.killed}"}} == 0', crash.start, crash.end)
     api.wait(f"{LEADER} == {crash.leader} and on () count({LEADER}) == 1", PATIENCE_S)

@@ -1,5 +1,6 @@
-"""What only one engine or application measures is on the dashboards too, and has data where that one runs: EPaxos with
-auctions, primary-backup with the chat. Takes about half a minute, once for all tests of this file.
+"""Check that engine-specific and application-specific panels return data.
+
+The shared fixture runs EPaxos with the auction and primary-backup with the chat, and takes about 30 seconds.
 """
 
 import subprocess
@@ -25,11 +26,11 @@ PATIENCE_S = 60.0
 
 CLUSTERS = {"one": ("epaxos", "auction"), "other": ("primary-backup", "chat")}
 OF = {"paxos_epaxos": "one", "auction_": "one", "paxos_view": "other", "paxos_backup": "other", "chat_": "other"}
-"""Which cluster has what begins like this."""
+"""The cluster that exports the metrics with each prefix."""
 
 
 class Watched(NamedTuple):
-    """Two clusters under load, and since when."""
+    """The Prometheus server that scrapes both clusters, and the start time of the run."""
 
     prometheus: Prometheus
     start: float
@@ -86,7 +87,8 @@ def test_engines_are_told_apart(watched: Watched) -> None:
 
 
 def test_a_cluster_without_a_leader_is_not_called_leaderless(watched: Watched) -> None:
-    """Each replica of EPaxos leads itself: no alert may take that for trouble."""
+    """Every EPaxos replica reports itself as a leader, which must not trigger an alert."""
     alerts = {each.where: each.expr for each in of_rules("alert")}
-    for name in "PaxosNoLeader", "PaxosLeaderFlapping", "PaxosQuorumLost":  # a slow scrape may look so for a moment
+    # Poll, because a slow scrape can briefly satisfy these conditions.
+    for name in "PaxosNoLeader", "PaxosLeaderFlapping", "PaxosQuorumLost":
         until(lambda name=name: not watched.prometheus.now(alerts[name]), PATIENCE_S, f"{name} is quiet")

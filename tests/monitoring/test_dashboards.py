@@ -1,4 +1,4 @@
-"""The dashboards: current, readable by the SDK's model, laid out without overlaps, one story from top to bottom."""
+"""Tests for the freshness, schema, layout and conventions of the generated dashboards."""
 
 import json
 import re
@@ -41,12 +41,12 @@ def test_there_is_no_dashboard_that_nobody_generates() -> None:
 
 @pytest.mark.parametrize("path", DASHBOARDS, ids=lambda path: path.stem)
 def test_the_sdk_reads_what_it_wrote(path: Path) -> None:
-    """Each field is one that Grafana's model knows, of the type that it knows."""
+    """A field that Grafana's model does not define would be lost."""
     register_default_plugins()
     committed = load(path)
     read = json.loads(json.dumps(model.Dashboard.from_json(committed), cls=JSONEncoder))
     for link in read["links"]:
-        assert link.pop("placement") == "inControlsMenu"  # what the model puts in when it is left out, see layout.py
+        assert link.pop("placement") == "inControlsMenu"  # The model's default; see layout.py.
     assert read == committed
 
 
@@ -77,7 +77,7 @@ def test_titles_and_ids_of_panels_are_unique(path: Path) -> None:
 
 
 def cells(panel: Json) -> set[tuple[int, int]]:
-    """Cells of the grid that a panel covers."""
+    """Return the grid cells that a panel covers."""
     where = panel["gridPos"]
     columns, rows = range(where["x"], where["x"] + where["w"]), range(where["y"], where["y"] + where["h"])
     return {(x, y) for x in columns for y in rows}
@@ -111,7 +111,7 @@ def test_page_begins_with_a_heading_and_ends_with_the_health_of_scrapes(path: Pa
 
 
 def test_the_first_screen_of_the_overview_says_who_leads_whether_all_is_well_and_since_when() -> None:
-    """A screen of 1080 pixels shows about 24 rows of the grid; the answers stand in the first seven."""
+    """A 1080-pixel screen shows about 24 grid rows. The key panels must be in the first seven."""
     overview = load(HERE / "dashboards" / FOLDER / "overview.json")
     first = [panel["title"] for panel in panels(overview) if panel["gridPos"]["y"] < 7]
     assert first[:4] == ["Health", "State since", "Leader", "Leads since"]
@@ -139,7 +139,7 @@ def test_panel_has_a_unit_thresholds_and_legends(panel: Json) -> None:
         assert panel["options"]["legend"]["showLegend"]
         style = defaults["custom"]["thresholdsStyle"]["mode"]
         assert style == ("dashed" if values else "off")
-    if panel["type"] == "stat":  # a colour says whether it is good, unless it only names a time or a rate
+    if panel["type"] == "stat":  # Stat panels are color-coded unless they show a time or a rate.
         is_neutral = defaults["unit"] in ("dateTimeFromNow", "reqps")
         assert is_neutral or values or defaults["mappings"]
 

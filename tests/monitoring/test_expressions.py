@@ -1,4 +1,4 @@
-"""Whatever dashboards and rules ask for exists: metric, labels and, where they are declared, values of labels."""
+"""Check that dashboards and rules reference only existing metrics, labels and label values."""
 
 import pytest
 import yaml
@@ -59,7 +59,7 @@ def test_only_jobs_are_named_that_are_scraped(expression: Expression) -> None:
 
 @pytest.mark.parametrize("expression", of_dashboards(), ids=[each.where for each in of_dashboards()])
 def test_panels_keep_to_the_chosen_cluster(expression: Expression) -> None:
-    """… except those that compare engines: they are of different clusters."""
+    """Engine comparison panels are exempt because they span clusters."""
     if "group_left (engine)" in expression.expr:
         return
     for metric, matchers in named(expression.expr).selectors:

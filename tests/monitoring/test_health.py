@@ -1,4 +1,4 @@
-"""What a person sees first: health, who leads, and since when. [issue: at 2 a.m., in five seconds]"""
+"""Tests for the recording rules for cluster health and leadership."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -41,7 +41,7 @@ def leader_lost(lab: Lab) -> None:
 
 
 def two_leaders_for_a_moment(lab: Lab) -> None:
-    """Node 3 led, was frozen, is thawed, and does not know yet that node 2 leads."""
+    """Make node 3 claim leadership in an old round after node 2 has replaced it."""
     lab.lead(3, 30)
     old_round = lab.series[lab.key("paxos_round", node=3)][59]
     lab.lead(2, 60)

@@ -1,4 +1,4 @@
-"""The rule files: current, valid, named by the conventions, each alert with its page."""
+"""Tests for the freshness, validity and conventions of the rule files."""
 
 import re
 import shutil
@@ -26,7 +26,7 @@ PaxosMetricsMissing PaxosCertificateExpiring PaxosBackupOld PaxosBackupUntried
 
 
 def run(*command: str) -> str:
-    """What a program prints when it succeeds."""
+    """Run a command, assert that it succeeds and return its output."""
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout

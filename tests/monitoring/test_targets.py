@@ -1,4 +1,4 @@
-"""A real Prometheus follows a change of members, with its own certificate and an old configuration."""
+"""Tests for `paxosctl prometheus-sd`, using Prometheus's certificate and a stale configuration."""
 
 import os
 import subprocess
@@ -53,7 +53,7 @@ def test_the_targets_follow_the_members(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("text", [None, "my notes\n", "- a list\n", "{ no YAML\n"])
 def test_another_file_is_not_overwritten(tmp_path: Path, text: str | None) -> None:
-    """None: the cluster's own configuration."""
+    """A `text` of None stands for the cluster's own configuration."""
     with LocalCluster.create(tmp_path) as cluster:
         file, text = tmp_path / "other.yml", text or cluster.config_path.read_text()
         file.write_text(text)

@@ -1,4 +1,4 @@
-"""What the metrics tell of chat and auctions."""
+"""Tests of the metrics that applications export."""
 
 from prometheus_client import CollectorRegistry, generate_latest
 

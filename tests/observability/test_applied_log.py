@@ -1,4 +1,4 @@
-"""The applied log shows what is in each slot of a series, however its run was cut."""
+"""Tests of the applied-command log."""
 
 import os
 from pathlib import Path

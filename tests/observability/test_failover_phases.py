@@ -1,4 +1,4 @@
-"""The phases of a failover and the events around it, as a node that lives through one reports them."""
+"""Tests of failover phase timing and the node event log."""
 
 import pytest
 from prometheus_client import CollectorRegistry
@@ -28,7 +28,7 @@ RND = Round(2003)
 
 
 class Node:
-    """Node 3, which follows node 2; `at(ms)` moves its clocks."""
+    """The event reporter of node 3, which initially follows node 2, with a manually set clock."""
 
     def __init__(self) -> None:
         self.ms = 0.0
@@ -50,7 +50,7 @@ class Node:
         self.events.on_event(LeaderChanged(NO_NODE, Round(1002), cause, silent_ms))
 
     def wins(self, start: float) -> None:
-        """Campaign at `start`, then 10 ms of pre-vote, 20 ms of phase 1, 30 ms of filling."""
+        """Campaign at `start`, spending 10 ms on the pre-vote, 20 ms on phase 1 and 30 ms on recovered slots."""
         say = self.events.on_event
         self.at(start)
         say(CampaignStarted())
@@ -78,7 +78,7 @@ def node() -> Node:
 
 
 def test_a_leader_that_dies(node: Node) -> None:
-    """Its sockets tell at once."""
+    """The closed connection reveals the crash immediately."""
     node.at(100).link(LinkState.LOST)
     node.at(101).link(LinkState.REFUSED)
     node.events.on_event(Suspected(NodeId(2), "link"))
@@ -195,7 +195,7 @@ def test_old_events_are_forgotten(node: Node) -> None:
 
 
 class BrokenBank(Bank):
-    """Fails at everything."""
+    """A bank that raises on every operation."""
 
     def apply(self, op: BankOp, client: int) -> BankResult:
         raise ValueError("a mistake")

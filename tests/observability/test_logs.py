@@ -1,4 +1,4 @@
-"""The log: lines for people and machines, safe against hostile text and against floods."""
+"""Tests of log formatting, escaping and rate limiting."""
 
 import io
 import json
@@ -19,7 +19,7 @@ START = 1_800_000_000.0  # 2027-01-15T08:00:00Z
 
 
 class Log:
-    """A logger with its own time, and what it wrote."""
+    """A logger with a manual clock and captured output."""
 
     def __init__(self, node: int | None = 1, level: str = "info", *, as_json: bool = False) -> None:
         self.file = io.StringIO()

@@ -1,4 +1,4 @@
-"""The catalogue: every name keeps to the conventions, every label set is there from the start, the page is current."""
+"""Tests of the metric catalog, its naming conventions and its exposition."""
 
 import re
 import subprocess
@@ -26,7 +26,7 @@ LABELS = Labels(
     messages=("Prepare", "Promise", "Accept", "Learn"),
 )
 
-# Names that dashboards and alerts rely on. [conventions 5.1, "First catalogue"; engines and parts to come are left out]
+# Names that dashboards and alerts depend on.
 FIRST_CATALOGUE = """
 paxos_build_info paxos_node_info paxos_is_leader paxos_known_leader_id paxos_round paxos_leader_changes_total
 paxos_suspicions_total paxos_restorations_total paxos_phase1_attempts_total paxos_phase1_duration_seconds
@@ -48,7 +48,7 @@ def metrics() -> Metrics:
 
 
 def values(metrics: Metrics) -> dict[str, float]:
-    """Every sample as a scrape sees it: "name{label=value,…}" -> number."""
+    """Scrape the metrics into a dict keyed by "name{label=value,…}"."""
     registry = CollectorRegistry()
     registry.register(metrics.collector)
     text = generate_latest(registry).decode()
@@ -71,7 +71,7 @@ def test_family_keeps_to_the_conventions(family: Family) -> None:
     assert family.name.endswith("_total") == (family.type == "counter")
     assert family.name.endswith("_info") == (family.type == "info")
     assert not re.search(r"(milliseconds|_ms|minutes|kilobytes)", family.name)
-    assert family.type != "histogram" or family.name.endswith(("_seconds", "_size"))  # a size counts things
+    assert family.type != "histogram" or family.name.endswith(("_seconds", "_size"))  # Sizes are unitless counts.
     assert set(family.labels) <= {
         "engine", "app", "op", "outcome", "peer", "type", "phase", "cause", "kind", "reason", "direction", "when",
         "side", "version", "revision", "python", "twisted", "node", "durability", "policy", "path", "state",
@@ -132,7 +132,7 @@ def test_numbers_of_hot_paths_arrive(metrics: Metrics) -> None:
         "paxos_peer_rtt_seconds_sum{peer=3}": 99,
     }
     assert "paxos_commit_duration_seconds_bucket{app=bank,le=0.004}" not in changed
-    assert changed["paxos_commit_duration_seconds_bucket{app=bank,le=0.01}"] == 2  # bounds are inclusive
+    assert changed["paxos_commit_duration_seconds_bucket{app=bank,le=0.01}"] == 2  # Bounds are inclusive.
     assert changed["paxos_commit_duration_seconds_bucket{app=bank,le=+Inf}"] == 2
     assert changed["paxos_peer_rtt_seconds_bucket{le=+Inf,peer=3}"] == 1
 
@@ -158,8 +158,6 @@ def test_causes_of_the_engine_are_declared() -> None:
 
 def test_an_engine_or_application_adds_its_own_families(metrics: Metrics) -> None:
     class AuctionMetrics(Group):
-        """An auction."""
-
         bids: dict[str, int] = counter("auction_bids_total", "Bids.", outcome=("ok", "fail"))
         lead: Histogram = histogram("auction_lead_seconds", "Time in the lead.", (1.0, 2.0))
 
@@ -200,7 +198,7 @@ def test_histogram_counts_like_a_slow_obvious_one(observations: list[tuple[float
 
 
 def test_the_process_is_seen_where_proc_shows_processes_only(tmp_path: Path) -> None:
-    """As a deployed node sees it, see `ProcSubset=pid` in its unit."""
+    """Deployed nodes run with systemd's `ProcSubset=pid`."""
     (tmp_path / "self").symlink_to("/proc/self")
     text = generate_latest(new_registry(str(tmp_path))).decode()
     seen = dict(line.split() for line in text.splitlines() if line.startswith("process_"))

@@ -1,4 +1,4 @@
-"""What people read who watch a cluster: each message is a sentence."""
+"""Tests of the human-readable descriptions of messages and events."""
 
 from typing import Any, get_args
 
@@ -34,7 +34,7 @@ DEPOSIT_100 = raw(BankOp(DEPOSIT, 17, 100))
 
 
 def told(message: Any, application: Application | None = None) -> list[Line]:
-    """What node 3 tells when it sends a message to the others."""
+    """Return the trace lines that node 3 produces when it broadcasts `message`."""
     lines: list[Line] = []
     Narrator(THREE, ReplicatedState(application or Bank(), 1000), lambda: 7, lines.append).sent((ONE, TWO), message)
     return lines

@@ -1,7 +1,7 @@
-"""The blocks of the pages that need machines, typed in a fresh copy of the project: `make test-pages`.
+"""Run the documentation examples that need hosts, in a fresh checkout. Use `make test-docs`.
 
-They install everything themselves, and break the cluster in all ways. That takes too long for `make test-lab`, so
-pytest does not find this file by its name.
+The examples cover a full installation and fault injection, which is too slow for `make test-lab`. The file name keeps
+them out of pytest's default collection.
 """
 
 import json
@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.playbooks.test_virtual_lab import Run, run  # noqa: F401 - the machines
+from tests.playbooks.test_virtual_lab import Run, run  # noqa: F401  # Imported as a fixture.
 from tests.test_doc_examples import BEGIN, ROOT, blocks
 
 pytestmark = [pytest.mark.integration, pytest.mark.lab]
@@ -33,7 +33,7 @@ def test_what_the_pages_say_of_machines_works_as_typed(run: Run, tmp_path: Path)
     for group in ("paxosnodes", "monitoring"):
         for name, host in hosts["all"]["children"][group]["hosts"].items():
             host["ansible_host"] = machines["_meta"]["hostvars"][name]["ansible_host"]
-            host["grafana_install_method"] = "none"  # virtual machines reach only Debian's packages
+            host["grafana_install_method"] = "none"  # The lab can reach only the Debian mirror.
     (tmp_path / "hosts.yml").write_text(yaml.safe_dump(hosts))
 
     typed = "".join(block.text for page in PAGES for block in blocks(page) if block.kind == "sh" and not block.is_run)

@@ -1,4 +1,4 @@
-"""A playbook writes only the files that are wrong. So it must notice every way in which one can be wrong."""
+"""Tests for drift detection, validation and secret handling in the paxos_files module."""
 
 import grp
 import json
@@ -22,7 +22,7 @@ MINE = {"owner": pwd.getpwuid(os.getuid()).pw_name, "group": grp.getgrgid(os.get
 
 
 def module(*rows: dict[str, str], **arguments: object) -> Any:
-    """What paxos_files answers."""
+    """Run the paxos_files module and return its result."""
     asked = {"ANSIBLE_MODULE_ARGS": {"files": paxos.with_contents([MINE | row for row in rows], []), **arguments}}
     words = [sys.executable, str(ANSIBLE / "library/paxos_files.py")]
     return json.loads(

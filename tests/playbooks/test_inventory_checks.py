@@ -1,4 +1,4 @@
-"""A wrong inventory, a machine that cannot be used, a change that would split the cluster: each gives one sentence."""
+"""Tests for the preflight checks on inventories, hosts and configuration changes."""
 
 import copy
 import importlib.util
@@ -14,11 +14,12 @@ ANSIBLE = Path(__file__).resolve().parents[2] / "ansible"
 
 
 def load(path: Path) -> Any:
-    """A file of Ansible's, as a module."""
+    """Load a Python file as a module."""
     spec = importlib.util.spec_from_file_location(f"ansible_{path.stem}", path)
     assert spec is not None and spec.loader is not None
     module = importlib.util.module_from_spec(spec)
-    exec(compile(path.read_text(), path, "exec"), vars(module))  # Ansible would take a __pycache__ for an inventory
+    # Avoid __pycache__, which Ansible would parse as an inventory.
+    exec(compile(path.read_text(), path, "exec"), vars(module))
     return module
 
 
@@ -287,7 +288,7 @@ IDS = {"node1": 1, "node2": 2, "node3": 3}
 
 
 def with_data(*full: str, members: tuple[int, ...] = (1, 2, 3)) -> dict[str, Any]:
-    """Three nodes, some of which have a log, and say who the members are."""
+    """Return facts for three nodes, of which `hosts_with_data` have a log and a configuration."""
     config = yaml.safe_dump({"nodes": [{"id": member, "address": f"10.0.0.{member}:7101"} for member in members]})
     return {
         name: {

@@ -1,4 +1,4 @@
-"""The virtual lab's names and addresses, and what it says when it cannot be made."""
+"""Tests for the virtual lab's naming, addressing and prerequisite checks."""
 
 from pathlib import Path
 

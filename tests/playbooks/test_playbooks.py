@@ -1,6 +1,6 @@
-"""The playbooks as texts: they pass ansible-lint, their settings are described, and what they refuse without a machine.
+"""Playbook checks that need no hosts: lint, argument specs and input validation.
 
-Without Ansible (`make setup`) only the settings are checked.
+Tests that run Ansible require `make setup`.
 """
 
 import os
@@ -41,7 +41,7 @@ TYPES: dict[str, type | tuple[type, ...]] = {
 
 
 def program(name: str) -> str:
-    """A program of Ansible: of this virtual environment, or else on the path."""
+    """Return the path of an Ansible program, preferring this virtual environment, or skip the test."""
     found = shutil.which(name, path=f"{Path(sys.executable).parent}{os.pathsep}{os.environ.get('PATH', '')}")
     if found is None:
         pytest.skip(f"{name} is not here; run: make setup")
@@ -52,7 +52,7 @@ def run(*words: str, code: int, cwd: Path = ANSIBLE) -> str:
     environ = {**os.environ, "ANSIBLE_NOCOLOR": "1", "NO_COLOR": "1", "PYTHONWARNINGS": ""}
     environ["PATH"] = f"{Path(words[0]).parent}{os.pathsep}{os.environ.get('PATH', '')}"
     done = subprocess.run(
-        ["nice", *words],  # the virtual machines, which work meanwhile, take longer
+        ["nice", *words],  # Yield the CPU to any concurrent virtual lab tests.
         cwd=cwd,
         env=environ,
         stdin=subprocess.DEVNULL,
@@ -100,7 +100,7 @@ def test_every_described_setting_is_of_its_role_and_used(role: str) -> None:
     "name", [name for role in ROLES for name, one in options(role).items() if one["type"] == "bool"]
 )
 def test_a_truth_value_may_be_given_on_the_command_line(name: str) -> None:
-    """There it is a text, and "false" is true."""
+    """Command-line values are strings, and the string "false" is truthy."""
     paths = [*ANSIBLE.glob("*.yml"), *ANSIBLE.glob("roles/*/t*/*")]
     code = re.sub(r"(?m)^ *#.*", "", "\n".join(path.read_text() for path in paths))
     assert not re.findall(rf"\b{name}\b(?! is | (\| default\(\w+\) )?\| bool).*", code)
@@ -130,7 +130,7 @@ def test_the_playbooks_have_the_settings_of_cluster_yml_as_they_are_declared() -
 
 @pytest.mark.parametrize("side", [BankSide(), KvSide(), ChatSide(), AuctionSide()], ids=lambda side: side.application)
 def test_what_a_deployment_asks_is_answered_by_an_empty_application(side: ClientSide) -> None:
-    """The clients' programs end with exit code 1 for a "no", and that would be taken for a failed deployment."""
+    """A rejected probe exits with status 1, which would fail the deployment."""
     questions = read(ANSIBLE / "roles/bankclient/vars/main.yml")["bankclient_questions"]
     assert questions.keys() == set(WITH_PROGRAM)
     op = Form.from_words(side, questions[side.application]).op()
@@ -173,7 +173,7 @@ def test_an_unknown_scenario_is_told_with_those_there_are() -> None:
 
 
 def test_deploy_names_all_its_tags() -> None:
-    """A tag that nobody is told of is never tried, and fails for the first who finds it."""
+    """An undocumented tag would go untested."""
     texts = [
         path.read_text() for path in (ANSIBLE / "deploy.yml", ANSIBLE / "prepare.yml", *ANSIBLE.glob("roles/**/*.yml"))
     ]
@@ -184,7 +184,7 @@ def test_deploy_names_all_its_tags() -> None:
 @pytest.mark.ansible
 @pytest.mark.parametrize("tag", ["nodes", "clients"])
 def test_a_release_that_the_nodes_refuse_does_not_replace_the_commands(tag: str) -> None:
-    """After `members upgrade` those of the older version can make no backup."""
+    """After `upgrade finalize`, an older release's tools cannot take backups."""
     tasks = run(program("ansible-playbook"), "deploy.yml", "--list-tasks", "--tags", tag, code=0)
     assert "Activate the release's command-line tools\t" in tasks.partition("Check that the release supports")[2]
     assert "current" not in (ANSIBLE / "roles/cluster/tasks/release.yml").read_text()

@@ -1,8 +1,7 @@
-"""The whole of it, for real and shortened: make machines, deploy and deploy again, bad days, break the leader, find a
-bug, remove all.
+"""End-to-end tests of deployment, maintenance, failover and teardown in the virtual lab.
 
-Needs root, the Debian packages that `paxoslab` asks for, and Ansible (`make setup`). The tests of this file
-run in their order, on the same machines.
+They require root, the `paxoslab` prerequisites and Ansible (`make setup`). The tests share one lab and must run in file
+order.
 """
 
 import base64
@@ -49,14 +48,14 @@ from tests.playbooks.test_inventory_checks import load
 ANSIBLE = Path(__file__).resolve().parents[2] / "ansible"
 
 SUBNET = "10.79.79.0/24"
-"""Not the one of the lab that a person may be using."""
+"""A non-default subnet, to avoid disturbing a developer's lab."""
 
 SECRETS = ANSIBLE / ".secrets" / "virtual-10.79.79"
 
 PROGRAMS = f"{Path(sys.executable).parent}{os.pathsep}{os.environ.get('PATH', '')}"
 
 SO_RCVBUFFORCE = 33
-"""Lets root have a buffer of any size."""
+"""The socket option that lets root exceed the receive buffer limit."""
 
 pytestmark = [pytest.mark.integration, pytest.mark.lab]
 
@@ -65,7 +64,7 @@ Versions = dict[str, Future[tuple[str, ...]]]
 
 
 def reason_why_not() -> str | None:
-    """What is missing here, in a sentence."""
+    """Return the reason this host cannot run the lab, or None."""
     try:
         host.demand()
     except LabError as error:
@@ -82,7 +81,7 @@ def reason_why_not() -> str | None:
 
 @pytest.fixture(scope="module")
 def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
-    """Runs a command in the folder ansible, with the lab made before and gone afterwards."""
+    """Create the lab and yield a function that runs commands in the ansible directory."""
     why = reason_why_not()
     if why is not None:
         pytest.skip(why)
@@ -128,7 +127,7 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
 
 @pytest.fixture(scope="module", autouse=True)
 def versions(run: Run, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Versions]:
-    """The options that deploy the "next" version, and a "broken" one. They are built while the first tests wait."""
+    """Build the "next" and "broken" releases in the background, and yield futures of their deploy options."""
     folder = tmp_path_factory.mktemp("versions")
     for version, name in product(("next", "broken"), load(ANSIBLE / "tools" / "release.py").SOURCES):
         place = folder / version / name
@@ -157,14 +156,14 @@ def playbook(name: str, *words: str) -> tuple[str, ...]:
 
 
 def recap(output: str) -> dict[str, dict[str, int]]:
-    """The numbers of PLAY RECAP, by host."""
+    """Return the PLAY RECAP counters by host."""
     lines = output.partition("PLAY RECAP")[2].splitlines()
     rows = {line.split(" :")[0].strip(): re.findall(r"(\w+)=(\d+)", line) for line in lines if " : " in line}
     return {name: {key: int(value) for key, value in row} for name, row in rows.items()}
 
 
 def processes(run: Run) -> dict[str, str]:
-    """The node's process on each machine: the same number as before means that nobody has touched it."""
+    """Return each node's PID, for detecting restarts."""
     show = ("sudo", "systemctl", "show", "--property=MainPID", "--value", "paxosnode.service")
     return {name: run("./paxoslab", "ssh", name, *show).strip() for name in ("node1", "node2", "node3")}
 
@@ -178,11 +177,11 @@ import collections, sys
 sys.version_info = collections.namedtuple("V", "major minor micro releaselevel serial")(3, 10, 12, "final", 0)
 PY
 """
-"""A Python that takes itself for an older one; Debian 12 has no such."""
+"""A script that installs a wrapper reporting Python 3.10, which Debian 12 does not ship."""
 
 
 def test_everything_that_is_wrong_with_bare_machines_is_told_at_once(run: Run, tmp_path: Path) -> None:
-    """A port that is taken, a full disk, a machine that is off, an old Python: a sentence each, and nothing touched."""
+    """Cover a port conflict, a full disk, a powered-off host and an old Python in a single run."""
     listen = "sudo systemd-run --quiet --unit=squatter /usr/bin/python3 -m http.server 7101"
     run("./paxoslab", "ssh", "node1", listen)
     run("./paxoslab", "ssh", "node1", "until ss --listening --numeric --tcp | grep -q :7101; do sleep 0.1; done")
@@ -326,18 +325,18 @@ def test_playbooks_can_look_without_touching(run: Run) -> None:
 
 
 def shown(page: str) -> set[str]:
-    """The metrics of a node that have values."""
+    """Return the names of the metrics that have samples."""
     return {re.split(r"[ {]", line)[0] for line in page.splitlines() if line and not line.startswith("#")}
 
 
 def test_a_deployed_node_shows_the_metrics_of_a_local_one(run: Run, tmp_path: Path) -> None:
-    """Its unit hides most of the machine from it."""
+    """The systemd sandbox hides much of the host, which could break process metrics."""
     with LocalCluster.create(tmp_path / "local") as cluster:
         cluster.start()
         cluster.wait_served()
         local = shown(cluster.apis[cluster.members[0]].metrics())
     assert "process_cpu_seconds_total" in local
-    context = ssl.create_default_context(cafile=SECRETS / "ca.crt")  # as curl does: it looks at the address, too
+    context = ssl.create_default_context(cafile=SECRETS / "ca.crt")  # Verify the address too, as curl does.
     context.load_cert_chain(SECRETS / "prometheus.crt", SECRETS / "prometheus.key")
     with urllib.request.urlopen("https://10.79.79.1:7201/metrics", timeout=10, context=context) as page:
         assert shown(page.read().decode()) == local
@@ -357,7 +356,8 @@ def test_a_stranger_with_a_sniffer_and_the_configuration_gets_nothing(run: Run, 
         inside(f"bankclient deposit {account} 100")
         assert "it needs the right 'account 1'" in inside(f"PAXOS_TOKEN={token} bankclient withdraw 1 1 2>&1 || true")
         urllib.request.urlopen("http://10.79.79.1:7201/livez", timeout=30).close()
-        while b"GET /livez" not in (packet := wire.recv(1 << 17)):  # this page is for everybody
+        # This plaintext request marks the end of the capture.
+        while b"GET /livez" not in (packet := wire.recv(1 << 17)):
             assert not any(word in packet for word in (b"evelyn", token[-20:].encode(), account.to_bytes(8, "big")))
 
     (tmp_path / "cluster.yml").write_text(inside("cat /etc/paxosnode/cluster.yml"))
@@ -425,7 +425,7 @@ def test_a_node_whose_data_is_gone_or_not_its_own_is_not_started(run: Run) -> No
     output = run(*playbook("deploy"), code=2)
     assert "node2 has no data, but node1 and node3 have data." in output
     assert "Is its disk mounted?" in output
-    # The data of another node is found by the program itself.
+    # The node itself detects a data directory that belongs to another node.
     run("./paxoslab", "ssh", "node1", f"sudo tar -C {data} -cf - data > /tmp/data.tar && sudo chmod 644 /tmp/data.tar")
     key, known = Lab.of(SUBNET).key, Lab.of(SUBNET).known_hosts
     archive = subprocess.run(
@@ -448,7 +448,7 @@ def test_a_node_whose_data_is_gone_or_not_its_own_is_not_started(run: Run) -> No
 
 @pytest.fixture
 def customer(run: Run) -> Iterator[None]:
-    """Pays in all the time, and sees by each balance that nothing was lost or done twice."""
+    """Deposit continuously, checking each balance for lost or duplicated writes."""
     is_over = threading.Event()
 
     def pay() -> None:
@@ -472,17 +472,17 @@ def test_a_lost_disk_is_replaced(run: Run) -> None:
     run("./paxoslab", "ssh", "node2", "sudo systemctl stop paxosnode && sudo rm -r /var/lib/paxosnode/data")
     assert "The requested cluster change is unsafe" in run(
         *playbook("replace", "-e", "replace_node=node1"), code=2
-    )  # the wrong node
+    )  # Node 1 is not the node that lost its disk.
     assert "none failed" in run(*playbook("replace", "--skip-tags", "monitoring", "-e", "replace_node=node2"))
     after = processes(run)
     assert (after["node1"], after["node3"]) == (before["node1"], before["node3"])
-    for name in after:  # and systemd takes none of them for one that stops
+    for name in after:  # No unit may be stuck in the deactivating state.
         assert run("./paxoslab", "ssh", name, "systemctl is-active paxosnode").strip() == "active"
 
 
 @pytest.mark.usefixtures("customer")
 def test_the_cluster_grows_and_shrinks_under_load(run: Run) -> None:
-    """The playbook itself judges what clients saw."""
+    """The playbook checks the client history."""
     before = processes(run)
     run("./paxoslab", "up", "--nodes", "5", "--data-mb", "300")
     for members in ("5", "3"):
@@ -492,14 +492,16 @@ def test_the_cluster_grows_and_shrinks_under_load(run: Run) -> None:
         assert f"{members} members" in told
     assert processes(run) == before
     assert "inactive" in run("./paxoslab", "ssh", "node5", "systemctl is-active paxosnode || true")
-    machine.discard(Lab.existing(SUBNET).machine("node5"))  # the tests go on with one that has left: node4
+    # Keep node4, so that later tests include a removed node.
+    machine.discard(Lab.existing(SUBNET).machine("node5"))
 
 
 @pytest.mark.usefixtures("customer")
 def test_backups_are_made_and_tried_and_the_oldest_go(run: Run) -> None:
     folder = "/var/backups/paxos-twisted"
     run("./paxoslab", "ssh", "monitor", f"sudo install -D /dev/null {folder}/2001-01-01T000000Z.backup")
-    output = " ".join(run(*playbook("backup", "-e", "backup_keep=1")).split())  # it ends with restore.yml
+    # The playbook also runs restore.yml.
+    output = " ".join(run(*playbook("backup", "-e", "backup_keep=1")).split())
     assert "is good: cluster virtual" in output
     assert "the second cluster has the same state" in output
     assert output.count("none failed") == 2
@@ -516,9 +518,10 @@ def test_certificates_are_renewed_under_load(run: Run) -> None:
 
 @pytest.mark.usefixtures("customer")
 def test_another_version_comes_and_goes_under_load(run: Run, versions: Versions) -> None:
-    """The playbook itself judges what clients saw, and how often leadership moved."""
+    """The playbook checks the client history and the number of leader changes."""
     status = "sudo paxosctl --config /etc/paxosnode/cluster.yml --output json status"
-    for_good = ("-e", "upgrade_for_good=yes")  # nothing is new in this version: the shortest step that a load can have
+    # Finalizing is a no-op for this version, which tests the shortest possible load.
+    for_good = ("-e", "upgrade_for_good=yes")
     for words, loads, count in ((versions["next"].result(), 1, 3), (for_good, 2, 0)):
         output = run(*playbook("upgrade", *words))
         assert output.count("none failed") == loads
@@ -572,7 +575,7 @@ def assert_archive_has_no_secrets(directory: Path) -> None:
 
 
 def test_a_story_is_played_on_machines(run: Run, tmp_path: Path) -> None:
-    """The same one as on processes. Ansible tells the program how to reach them."""
+    """The experiment gets its connection details from the Ansible inventory."""
     words = ("soak", "--rounds", "2", "--kind", "kill leader", "--kind", "deaf leader")
     output = run("paxoscluster", *words, "--inventory", "inventories/virtual", "--output", "json", f"--dir={tmp_path}")
     assert_archive_has_no_secrets(tmp_path)
@@ -580,7 +583,7 @@ def test_a_story_is_played_on_machines(run: Run, tmp_path: Path) -> None:
 
 
 def test_two_people_at_two_machines_one_of_them_redirected(run: Run) -> None:
-    """Each types transactions at a node that may not lead; one after the other they see the same account."""
+    """Each client contacts its local node, which may redirect it to the leader."""
     for number, (name, balance) in enumerate([("node1", 100), ("node2", 200), ("node3", 300)], 1):
         config = "--config /etc/paxosnode/cluster.yml"
         ask = f"sudo bankclient {config} --nodes 10.79.79.{number}:7101 --cluster virtual deposit 7007 100"
@@ -593,7 +596,7 @@ def test_the_lab_does_not_touch_other_networks(run: Run) -> None:
 
 
 def test_a_new_cluster_begins_with_a_backup(run: Run, versions: Versions, tmp_path: Path) -> None:
-    """It gets the program with a bug that the next test needs, which saves a deployment."""
+    """This also installs the broken release for the next test, which saves a deployment."""
     paxosctl = "sudo -i paxosctl --output json"
     before = json.loads(run("./paxoslab", "ssh", "monitor", f"{paxosctl} backup /tmp/last.backup"))
     backup = tmp_path / "last.backup"
@@ -608,7 +611,7 @@ def test_a_new_cluster_begins_with_a_backup(run: Run, versions: Versions, tmp_pa
 
 
 def test_a_program_with_a_bug_is_found_out(run: Run, tmp_path: Path) -> None:
-    """One safety rule is switched off: repeated requests are executed again. Clients that lose answers repeat them."""
+    """With deduplication disabled, retries after lost replies are applied twice."""
     words = ("-e", "crash_test_scenarios=lossy-clients", "-e", f"crash_test_folder={tmp_path / 'run'}")
     output = run(*playbook("failover_test", *words), code=2)
     assert "✗ each request took effect once" in output

@@ -1,4 +1,4 @@
-"""Commands and runs of commands as bytes."""
+"""Tests for the encoding of commands and runs."""
 
 import msgspec
 import pytest

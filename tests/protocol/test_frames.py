@@ -1,4 +1,4 @@
-"""Frames on a byte stream."""
+"""Tests for length-prefixed framing."""
 
 from itertools import pairwise
 

@@ -1,6 +1,6 @@
-"""Golden bytes: what is on the wire today can be read by what is written tomorrow. [docs/wire.md]
+"""Golden encodings of all client and handshake messages.
 
-A change here is a change of the protocol: it needs a new PROTOCOL_VERSION.
+Changing any of these bytes changes the protocol and requires a new `PROTOCOL_VERSION`.
 """
 
 from typing import Any

@@ -1,4 +1,4 @@
-"""What is decided is applied in portions of a bounded price, in order, and each command once."""
+"""Tests that decided commands are dequeued exactly once, in order and in batches of bounded cost."""
 
 from typing import Any
 
@@ -18,7 +18,7 @@ encode = msgspec.msgpack.encode
 
 
 class DearBank(Bank):
-    """To ask for a balance costs as much as its amount says."""
+    """Bank in which the cost of a balance query is its `amount` field."""
 
     def price(self, op: BankOp) -> int:
         return op.amount if op.kind == BALANCE else 1
@@ -45,7 +45,7 @@ def test_no_portion_costs_more_than_allowed_unless_it_is_one_command(runs: list[
     assert waiting.commands == seq
     while waiting.commands:
         slot, commands, price = waiting.take(most)
-        state.apply(slot, commands)  # asserts that this slot is the next one
+        state.apply(slot, commands)  # Also asserts that slots are contiguous.
         assert price == sum(command.op.amount for command in commands if command is not None)
         assert price <= most or len(commands) == 1
     assert state.applied == seq - 1

@@ -1,4 +1,4 @@
-"""What stays, and who waits, while a peer comes back."""
+"""Tests for log retention, client throttling and snapshot download while a peer catches up."""
 
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.types import NodeId
@@ -17,7 +17,7 @@ MIB = 1024 * 1024
 
 
 def test_whatever_clients_write_a_peer_arrives_and_the_log_is_bounded() -> None:
-    """Clients write as fast as they may, a peer takes 10 MB a second of a state of 400 MB, and of the log behind it."""
+    """Clients write as fast as allowed while a peer fetches a 400 MB snapshot and then the log at 10 MB/s."""
     laggards = Laggards(LIMITS)
     state, log, told, now_ms, pieces = 400 * MIB, LIMITS.log_kept_bytes // 2, 0, 0, 0
     longest, wait = log, 0
@@ -40,7 +40,7 @@ def test_whatever_clients_write_a_peer_arrives_and_the_log_is_bounded() -> None:
         longest = max(longest, log)
         assert now_ms < 10 * 60 * 1000
     assert longest <= 2 * LIMITS.log_kept_bytes + state + 4 * MIB
-    assert max(waits) <= 400  # for its next MiB or two, never for the whole
+    assert max(waits) <= 400  # Each stall lasts for a few MiB of the transfer, not all of it.
 
 
 def test_nobody_waits_for_a_peer_that_hardly_takes_anything() -> None:
@@ -51,7 +51,7 @@ def test_nobody_waits_for_a_peer_that_hardly_takes_anything() -> None:
         laggards.on_tick(0, now_ms)
     assert not laggards.are_outrun(log)
     assert not laggards.need_log(log)
-    assert laggards.need_log(LIMITS.log_kept_bytes - 1)  # while there is room, it stays all the same
+    assert laggards.need_log(LIMITS.log_kept_bytes - 1)  # The log is still retained within the normal limit.
 
 
 def test_who_starts_again_and_again_gets_no_more_room_for_it() -> None:
@@ -85,7 +85,7 @@ def test_a_few_pieces_are_asked_for_ahead_and_no_more_than_the_disk_takes() -> N
     for index in range(PIECES_UNSAVED_MAX):
         assert [one.index for one in incoming.on_data(piece(index), 0)] == [index]
         asked += incoming.next_pieces()
-    assert asked == list(range(PIECES_UNSAVED_MAX))  # nothing is on disk
+    assert asked == list(range(PIECES_UNSAVED_MAX))  # No chunk is durable yet.
     incoming.on_saved(0)
     incoming.on_saved(0)
     assert list(incoming.next_pieces()) == [PIECES_UNSAVED_MAX, PIECES_UNSAVED_MAX + 1]

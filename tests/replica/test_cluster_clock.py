@@ -1,4 +1,4 @@
-"""What date it is: clocks on the wall that are set, or wrong from the start, and the voices of the others."""
+"""Tests for the cluster clock under clock steps and skew."""
 
 import pytest
 
@@ -11,7 +11,7 @@ TWO, THREE, FOUR, FIVE = map(NodeId, (2, 3, 4, 5))
 
 
 class Machine:
-    """Two clocks, of which one can be set."""
+    """Host with a monotonic clock and an adjustable wall clock."""
 
     def __init__(self, wrong_ms: int = 0, members: int = 5) -> None:
         self.wrong_ms = wrong_ms
@@ -20,7 +20,7 @@ class Machine:
 
     @property
     def off_ms(self) -> int:
-        """How wrong it is about the date."""
+        """The difference between the cluster clock and the true time."""
         return self.date() - NOW_MS - self.passed_ms
 
 

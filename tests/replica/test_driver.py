@@ -1,4 +1,4 @@
-"""The driver with an instant world: its order of doing things, its replies, its guard, its snapshots."""
+"""Tests for the driver's ordering, batching, replies and snapshots, using in-memory I/O."""
 
 import itertools
 import random
@@ -32,7 +32,7 @@ CLIENT = ClientId(77)
 
 
 class World:
-    """Disk, network, clients and shell of one node, all remembering what they were asked."""
+    """Recording fake for one node's disk, network, reply sink and driver host."""
 
     def __init__(self, cluster: "Instant", node: NodeId) -> None:
         self.cluster = cluster
@@ -83,7 +83,7 @@ class World:
 
 
 class Instant:
-    """Three nodes whose disks and links take no time."""
+    """Three-node cluster with zero disk and network latency."""
 
     def __init__(self, snapshot_every: int = 10**9, limits: Limits = LIMITS, **settings: Any) -> None:
         self.messages: list[tuple[NodeId, NodeId, Any]] = []
@@ -157,7 +157,7 @@ def lead(limits: Limits = LIMITS, **settings: Any) -> tuple[Instant, Driver, Wor
 
 
 def turn(driver: Driver, world: World) -> bool:
-    """The end of a turn of the reactor. Returns whether another one is wanted at once."""
+    """Flush the driver, and return whether it requested another flush."""
     world.wants_flush = False
     driver.flush()
     return world.wants_flush
@@ -168,7 +168,7 @@ def test_the_commands_of_one_turn_make_one_run_one_record_and_one_accept_per_pee
     world.records.clear()
     for seq in range(1, 6):
         driver.on_request(*command(seq))
-    assert turn(driver, world)  # others may be about to ask as well
+    assert turn(driver, world)  # The proposal is deferred in case more requests arrive.
     assert not turn(driver, world)
     assert [(type(r), r.count) for r in world.records if isinstance(r, Voted)] == [(Voted, 5)]
     accepts = [(dst, m.count) for _, dst, m in cluster.messages if isinstance(m, Accept)]
@@ -193,7 +193,7 @@ def test_a_seal_goes_with_the_next_commands_if_any_come(commands: int, ms: int, 
 
 
 def test_clients_wait_when_too_many_bytes_are_under_way(monkeypatch: pytest.MonkeyPatch) -> None:
-    """… and runs that come back under other bytes, because the window has cut them, are not kept for ever."""
+    """Also check that cache entries for runs split by the window are evicted."""
     cluster, driver, _ = lead(alpha=3)
     size = len(command(1)[0])
     monkeypatch.setattr(intake_module, "PROPOSED_BYTES_MAX", 100 * size)
@@ -266,10 +266,10 @@ def test_a_run_waits_as_long_as_each_turn_brings_a_quarter_more() -> None:
             driver.on_request(*command(next(seqs)))
         return turn(driver, world)
 
-    assert not ask(1)  # nobody else is here: nothing to wait for
+    assert not ask(1)  # A lone client is not delayed.
     assert [ask(4), ask(2), ask(3), ask(2)] == [True, True, True, False]
     assert proposed == [1, 11]
-    assert [ask(1), ask(0)] == [True, False]  # there were several just now
+    assert [ask(1), ask(0)] == [True, False]  # The previous run had several commands.
     assert not ask(1)
     assert proposed == [1, 11, 1, 1]
 
@@ -303,7 +303,7 @@ def test_a_learn_leaves_only_when_the_vote_is_durable() -> None:
     cluster.worlds[follower].is_stuck = False
     cluster.settle()
     assert driver.state.applied == 0
-    cluster.run(TICK_MS)  # with which the leader tells it
+    cluster.run(TICK_MS)  # The leader announces the decision on its next tick.
     assert cluster.drivers[follower].state.applied == 0
 
 
@@ -339,7 +339,7 @@ def test_without_a_leader_clients_are_told_so() -> None:
 
 def test_a_deposed_leader_tells_each_client_once_that_the_outcome_is_unknown() -> None:
     cluster, driver, world = lead()
-    cluster.away.add(driver.node)  # cut off: nothing it proposes can be decided
+    cluster.away.add(driver.node)  # Partition the leader so that its proposals cannot be decided.
     for seq in range(1, 4):
         driver.on_request(*command(seq))
     cluster.run(3000)
@@ -459,7 +459,7 @@ def test_clients_cannot_use_up_the_room_of_the_snapshot(monkeypatch: pytest.Monk
     monkeypatch.setattr("paxos_twisted.replica.snapshots.SHORT_LOG_BYTES", 200)
     cluster, driver, world = nearly_full(DISK_RESERVE_BYTES - 1)
     slow = next(each for each in cluster.worlds.values() if each is not world)
-    slow.is_stuck = True  # the snapshot of a follower takes long
+    slow.is_stuck = True  # Stall one follower's snapshot.
     for seq in range(1, 10):
         withdraw(driver, seq, 100)
         cluster.run(3 * TICK_MS)
@@ -551,7 +551,7 @@ def test_a_snapshot_that_cannot_be_read_is_fetched_from_another_node_and_replace
 
 
 def test_a_replica_that_was_shut_out_gives_its_state_with_all_that_it_has_executed() -> None:
-    """Whoever goes on with that state would execute it again."""
+    """Otherwise, a node that installs the snapshot would execute those commands again."""
     node, bank = MEMBERS[0], Bank()
     cluster = Instant()
     world = cluster.worlds[node]
@@ -573,7 +573,7 @@ def test_a_replica_that_was_shut_out_gives_its_state_with_all_that_it_has_execut
 
 
 def runs_behind(slot: int, world: World) -> list[tuple[int, int]]:
-    """(distance from `slot`, count) of each run that this node voted for."""
+    """Return the `(offset from slot, count)` of each later run that the node voted for."""
     return [(r.slot - slot, r.count) for r in world.records if isinstance(r, Voted) and r.slot > slot]
 
 
@@ -595,7 +595,7 @@ def test_it_waits_for_no_more_than_a_tick_however_far_the_others_are() -> None:
     for seq in (1, 2, 3):
         driver.on_request(*command(seq))
         driver.flush()
-    cluster.messages.clear()  # they are on their way for long
+    cluster.messages.clear()  # Simulate a slow network.
     driver.on_tick(cluster.now_ms + TICK_MS)
     while turn(driver, world):
         pass
@@ -630,7 +630,8 @@ def test_a_series_survives_its_leader_and_is_applied_once() -> None:
     driver.on_request(*series(1, 1000))
     driver.flush()
     for src, dst, message in [m for m in cluster.messages if isinstance(m[2], Accept)]:
-        cluster.drivers[dst].on_message(src, message)  # both have it; nobody says so before the leader is gone
+        # Both followers accept, but the leader fails before learning of it.
+        cluster.drivers[dst].on_message(src, message)
     cluster.messages.clear()
     cluster.away.add(driver.node)
     for node, other in cluster.drivers.items():
@@ -651,7 +652,7 @@ def test_a_series_survives_its_leader_and_is_applied_once() -> None:
 
 
 class BrokenFeeds:
-    """Followers of an application that cannot say what they should be told."""
+    """Event publisher whose methods all raise."""
 
     is_followed = True
 

@@ -1,4 +1,4 @@
-"""Who may take part: a few nodes that introduce themselves to each other, over links and disks that the test rules."""
+"""Tests for the join protocol, with links and disks controlled by the test."""
 
 import itertools
 from collections.abc import Iterable, Sequence
@@ -25,7 +25,7 @@ ONE, TWO, THREE = MEMBERS = (NodeId(1), NodeId(2), NodeId(3))
 
 
 class Directory:
-    """What outlives a process."""
+    """The durable state of a node."""
 
     def __init__(self, identity: str) -> None:
         self.identity = identity
@@ -34,14 +34,14 @@ class Directory:
         self.place = "here"
 
     def copy(self) -> "Directory":
-        """What `cp -a` makes of it."""
+        """Return a copy with a different file ID, as `cp -a` would create."""
         copy = Directory(self.identity)
         copy.standing, copy.records, copy.place = self.standing, self.records, "there"
         return copy
 
 
 class Node:
-    """One process."""
+    """A running node with a fake disk and network."""
 
     def __init__(self, town: "Town", node: NodeId, goes_on: bool) -> None:
         self.town, self.node = town, node
@@ -80,12 +80,12 @@ class Node:
         self.town.messages += [(self, receiver, message) for receiver in receivers]
 
     def write(self, count: int) -> None:
-        """The engine votes so often."""
+        """Submit `count` engine records."""
         for _ in range(count):
             self.writes.submit([Promised(7)], 1)
 
     def sync(self) -> bool:
-        """The disk gets what was submitted; whether there was anything."""
+        """Make the submitted writes durable, and return whether there were any."""
         self.writes.submit((), 0)
         if self.is_disk_stuck or not self._pending:
             return False
@@ -103,7 +103,7 @@ class Node:
 
 
 class Town:
-    """Nodes, links and disks. Messages arrive at once, unless they are lost."""
+    """Cluster of join guards connected by zero-latency links."""
 
     def __init__(self, *running: NodeId) -> None:
         self.directories = {node: Directory(f"disk {node}") for node in MEMBERS}
@@ -131,7 +131,7 @@ class Town:
         self.settle()
 
     def cross(self, *nodes: NodeId, is_disk_stuck: bool = False) -> None:
-        """These have applied a seal that names all, and go on in the next epoch."""
+        """Move `nodes` to the next epoch, which has the same members."""
         seats = tuple(Seat(node, "", "", directory.identity) for node, directory in self.directories.items())
         for node in nodes:
             part = self.nodes[node].part
@@ -154,7 +154,7 @@ class Town:
         raise AssertionError("they talk for ever")
 
     def step(self) -> None:
-        """All disks sync once, and what was sent until then arrives."""
+        """Sync each disk once and deliver the messages sent so far."""
         for node in list(self.nodes.values()):
             node.sync()
         messages, self.messages = self.messages, []
@@ -170,11 +170,11 @@ class Town:
             self.settle()
 
     def members(self) -> list[NodeId]:
-        """Who takes part."""
+        """Return the IDs of the participating nodes."""
         return [number for number, node in sorted(self.nodes.items()) if node.part.takes_part]
 
     def friends(self, node: NodeId) -> list[NodeId]:
-        """Whom messages of `node` reach."""
+        """Return the peers that engine messages from `node` reach."""
         self.messages.clear()
         self.nodes[node].part.send(tuple(other for other in MEMBERS if other != node), "a vote")
         reached = [receiver for _, receiver, _ in self.messages]
@@ -229,7 +229,7 @@ def test_a_crash_while_a_cluster_begins_does_no_harm(moment: int, victims: tuple
 
 
 def test_who_missed_the_beginning_takes_part_when_a_member_says_that_there_was_one() -> None:
-    """Node 3 had noted down with whom the cluster begins, and lost power just before it heard that it had begun."""
+    """Node 3 persists the initial members but loses power before it records that it has joined."""
     town = Town()
     town.settle = lambda: None  # type: ignore[method-assign]
     town.start(*MEMBERS)
@@ -241,7 +241,7 @@ def test_who_missed_the_beginning_takes_part_when_a_member_says_that_there_was_o
     assert town.friends(ONE) == [TWO]
     assert not town.directories[THREE].standing.is_member
     town.stop(*MEMBERS)
-    town.start(ONE, THREE)  # node 2 is lost for good
+    town.start(ONE, THREE)  # Node 2 is permanently lost.
     town.wait()
     assert town.members() == [ONE, THREE]
     assert town.friends(ONE) == [THREE]
@@ -249,7 +249,7 @@ def test_who_missed_the_beginning_takes_part_when_a_member_says_that_there_was_o
 
 
 def test_a_copy_from_before_the_beginning_needs_everybodys_word() -> None:
-    """What the original has promised since, the only node that is up need not know."""
+    """The only running peer may not know what the original has promised since."""
     town = Town()
     town.settle = lambda: None  # type: ignore[method-assign]
     town.start(*MEMBERS)
@@ -261,7 +261,8 @@ def test_a_copy_from_before_the_beginning_needs_everybodys_word() -> None:
     town.stop(*MEMBERS)
     town.directories[THREE] = copy
     two = town.directories[TWO]
-    two.standing = msgspec.structs.replace(two.standing, peers=())  # it stopped before it heard of node 3's start
+    # Node 2 stopped before it recorded node 3's incarnation.
+    two.standing = msgspec.structs.replace(two.standing, peers=())
     town.start(TWO, THREE)
     town.wait()
     assert town.members() == [TWO]
@@ -318,7 +319,7 @@ def test_two_that_have_lost_their_disks_are_no_cluster_beside_the_third() -> Non
 
 
 def test_nodes_of_two_clusters_of_one_name_leave_each_other_alone() -> None:
-    """Somebody has begun anew, and one node still has its old data directory. Nobody can say which cluster is right."""
+    """One node kept its old data directory when the cluster was recreated. Neither side may fence the other."""
     town, other = Town(*MEMBERS), Town()
     town.stop(*MEMBERS)
     other.directories = {node: Directory(f"other disk {node}") for node in MEMBERS}
@@ -346,7 +347,7 @@ def test_a_disk_that_is_lost_while_a_cluster_begins_keeps_it_from_beginning() ->
 
 
 def older_copy(town: Town, records: int = 20) -> Directory:
-    """A copy of node 3's directory, after which it has started again and written more."""
+    """Copy node 3's directory, then make the copy stale by restarting the node and writing records."""
     town.stop(THREE)
     copy = town.directories[THREE].copy()
     town.start(THREE)
@@ -435,7 +436,7 @@ def test_a_copy_from_before_the_seal_does_not_get_into_the_epoch_a_second_time()
     town = Town(*MEMBERS)
     before = town.directories[THREE].standing
     town.cross(*MEMBERS)
-    town.nodes[ONE].write(1)  # the note goes with its first vote
+    town.nodes[ONE].write(1)  # The peer record is piggybacked on the first vote.
     town.settle()
     town.stop(*MEMBERS)
     town.directories[THREE].standing = before
@@ -482,7 +483,7 @@ def test_a_data_directory_that_was_moved_is_good_when_all_others_say_so() -> Non
 
 
 def test_who_has_taken_part_and_must_not_have_ends_its_process() -> None:
-    """The whole disk was set back, which no file shows, and whoever was up had been away."""
+    """The whole disk is rolled back, which preserves the file ID, and the only running peer missed the lost writes."""
     town = Town(*MEMBERS)
     town.stop(TWO)
     copy = older_copy(town)
@@ -516,7 +517,7 @@ def test_an_introduction_that_was_held_up_condemns_nobody() -> None:
 
 
 def test_a_last_word_of_a_process_that_had_forgotten_does_not_stick_to_the_next_one() -> None:
-    """An older copy was started by mistake, and then the right directory; the copy's word comes late, or twice."""
+    """A stale copy is started by mistake, then the correct directory. The copy's handshake arrives late."""
     town = Town(*MEMBERS)
     copy = older_copy(town)
     right, town.directories[THREE] = town.directories[THREE], copy
@@ -536,7 +537,7 @@ def test_a_last_word_of_a_process_that_had_forgotten_does_not_stick_to_the_next_
 
 
 def test_news_of_progress_that_overtake_an_introduction_condemn_nobody() -> None:
-    """Node 1 had accepted node 3's last start on a full disk, so it does not remember that after a crash."""
+    """Node 1 accepts node 3's incarnation on a full disk, so the record is lost in a crash."""
     town = Town(*MEMBERS)
     town.stop(THREE)
     town.nodes[ONE].is_disk_stuck = True

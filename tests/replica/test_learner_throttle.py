@@ -1,4 +1,4 @@
-"""A learner arrives, whatever clients write meanwhile, and the tail stays bounded. [docs/engines.md]"""
+"""Tests that a learner catches up under any write load and that the log tail stays bounded."""
 
 from itertools import repeat
 from unittest.mock import Mock
@@ -19,7 +19,7 @@ LEARNER = NodeId(4)
 
 
 class Member:
-    """Its clients write 8 MiB a tick, unless they are told to wait."""
+    """Member whose clients write 8 MiB per tick unless they are throttled."""
 
     def __init__(self) -> None:
         self.state = Mock(applied=NO_SLOT)

@@ -1,4 +1,4 @@
-"""What a node proposes by itself."""
+"""Tests for the scheduling of session barriers."""
 
 from types import SimpleNamespace
 from typing import Any, cast
@@ -8,7 +8,7 @@ from paxos_twisted.replica.periodic_proposals import Chores
 
 
 def barriers(alive: tuple[int, ...], opened: int) -> list[int]:
-    """How many barriers these nodes of three propose in each of some generations, which take a millisecond each."""
+    """Return the number of barriers that the live nodes propose in each of six 1 ms generations."""
     proposed: list[Batch] = []
     state = SimpleNamespace(wants_barrier=True, barrier=b"", birth=0, sessions=SimpleNamespace(opened=opened))
     engine = SimpleNamespace(takes_commands=True, on_propose=proposed.append)
@@ -27,7 +27,7 @@ def barriers(alive: tuple[int, ...], opened: int) -> list[int]:
 
 
 def test_the_next_barrier_does_not_wait_if_the_last_one_was_not_enough() -> None:
-    """Else sessions could be opened faster than they go."""
+    """Otherwise, sessions could be created faster than they are evicted."""
     assert barriers((1, 2, 3), opened=5000) == [1] * 6
 
 

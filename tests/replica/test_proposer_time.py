@@ -1,4 +1,4 @@
-"""Stamps and deadlines: the proposer's clock goes into the log; what is due is proposed until it has its effect."""
+"""Tests for proposer timestamps and the proposal of due operations."""
 
 from collections.abc import Callable
 from random import Random
@@ -18,12 +18,12 @@ _decode = msgspec.msgpack.Decoder(Command[AuctionOp]).decode
 
 
 def date(wall_ms: Callable[[], int]) -> AgreedTime:
-    """A clock on the wall that nobody doubts."""
+    """Return a cluster clock that follows `wall_ms` exactly."""
     return AgreedTime(wall_ms, wall_ms)
 
 
 class Proposer:
-    """A node whose wall clock a test moves."""
+    """Auction node whose wall clock the test controls."""
 
     def __init__(self) -> None:
         self.state = ReplicatedState(AuctionHouse(), 10**6)

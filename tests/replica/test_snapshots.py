@@ -1,4 +1,4 @@
-"""A node takes its own snapshot while its disk is slow, and while its clients write much."""
+"""Tests for snapshot creation with slow disks and heavy write load."""
 
 import itertools
 import random
@@ -25,7 +25,7 @@ VALUE = b"v" * 60_000
 
 
 class Node:
-    """A cluster of one, whose disk confirms what it was given only when it is told to."""
+    """Single-node cluster whose writes become durable only when the test calls `sync`."""
 
     def __init__(
         self,
@@ -86,7 +86,7 @@ class Node:
         self.driver.flush()
 
     def confirm(self) -> None:
-        """Everything that was submitted so far is durable."""
+        """Make all submitted writes durable."""
         self.driver.on_persisted(self._submitted)
         self.driver.flush()
 
@@ -97,7 +97,7 @@ class Node:
 
     @property
     def pieces(self) -> list[int]:
-        """Sizes of the pieces that the disk was given."""
+        """The sizes of the chunks submitted to the disk."""
         return [len(record.data) for record in self.records if isinstance(record, SnapshotPiece)]
 
     @property
@@ -170,7 +170,7 @@ def test_preparation_waits_for_only_one_snapshot_under_load() -> None:
 
 
 def test_nodes_that_apply_the_same_take_their_snapshots_one_after_the_other() -> None:
-    """Clients wait a little while one begins, and for a majority of the nodes."""
+    """A snapshot briefly slows a node, so a majority must not start one at the same time."""
     begun: list[int] = []
     for number in (1, 2, 3):
         node = Node(keys=1, node=number, snapshot_every=30)
@@ -231,8 +231,7 @@ def test_the_longer_the_log_the_faster_a_snapshot_is_taken(log_bytes: int, piece
 
 
 def test_clients_that_write_faster_than_the_snapshot_are_slowed_down_and_never_stopped() -> None:
-    """However much they write, the log grows by half of what is kept and half of the state; and they wait for a few
-    pieces at a time, not for the whole snapshot."""
+    """Log growth is bounded by half the retention plus half the state, and each stall lasts a few chunks."""
     node = Node(keys=200, limits=Limits(log_kept_bytes=20 * len(VALUE)))
     node.driver.snapshots.take_soon()
     written = waited = waited_longest = 0
@@ -286,7 +285,7 @@ def test_a_snapshot_for_which_the_disk_has_no_room_any_more_is_given_up_and_take
 
 
 def test_a_snapshot_that_has_rotted_is_replaced_while_a_peer_tries_to_fetch_it_again_and_again() -> None:
-    """The peer asks once a second, and most pieces are good: it seems to need this very snapshot."""
+    """The peer retries every second and most chunks are intact, so the snapshot appears to be in use."""
     node = Node(keys=20)
     snapshots = node.driver.snapshots
     snapshots.take_soon()

@@ -1,4 +1,4 @@
-"""The node's writes: their numbers, their order, and what waits for them."""
+"""Tests for write numbering, ordering and durability callbacks."""
 
 from collections.abc import Sequence
 

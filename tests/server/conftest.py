@@ -1,4 +1,4 @@
-"""A reactor of its own for each test that needs real sockets."""
+"""Fixtures that give each socket test a private reactor."""
 
 from collections.abc import Callable, Iterator
 from time import monotonic
@@ -9,12 +9,11 @@ from twisted.internet.epollreactor import EPollReactor
 from tests.server.helpers import close
 
 WAIT_S = 20.0
-"""A condition that does not come true by then never will."""
 
 
 @pytest.fixture
 def reactor() -> Iterator[EPollReactor]:
-    """A reactor that the test turns with `pump`. Timers must be over when the test is."""
+    """Provide a reactor to drive with `pump`, and check that the test leaks no timers."""
     made = EPollReactor()
     yield made
     close(made)
@@ -24,7 +23,7 @@ def reactor() -> Iterator[EPollReactor]:
 
 @pytest.fixture
 def pump(reactor: EPollReactor) -> Callable[[Callable[[], object]], None]:
-    """Turn the reactor until something is true."""
+    """Return a function that iterates the reactor until a condition is true."""
 
     def turn_until(condition: Callable[[], object]) -> None:
         deadline = monotonic() + WAIT_S

@@ -1,10 +1,10 @@
-"""Hostile bytes at every door of a node: `make fuzz` changes valid inputs at random.
+"""Mutation fuzzer for a node's untrusted inputs, run by `make fuzz`.
 
-A door takes any bytes. It may refuse them in its own way; any other exception, replicas that differ, or memory that
-grows is a fault. The input that led to it is kept in `corpus`, and `make test` tries it again.
+A target may reject input with its documented errors. Any other exception, replica divergence or memory growth is a
+failure. The failing input is saved in `corpus`, which `make test` replays.
 
-    python -m tests.server.fuzz 100000000      so many inputs, over all doors
-    python -m tests.server.fuzz pages 17       one slice again, by its door and seed
+    python -m tests.server.fuzz 100000000     run this many inputs across all targets
+    python -m tests.server.fuzz http 17       rerun one target with a given seed
 """
 
 import io
@@ -65,7 +65,7 @@ from tests.server.helpers import ME, FakeTransport, Shell, client_hello, close, 
 CORPUS: Final = Path(__file__).parent / "corpus"
 SLICE_S: Final = 1.0
 GROWTH_MIB: Final = 300
-"""What a long run may need beyond its first round."""
+"""Allowed growth of peak memory after the first round."""
 PIECES: Final = (
     b"\xc0",
     b"\xdd\xff\xff\xff\xff",
@@ -85,21 +85,21 @@ TOKEN: Final = "ann:0123456789"
 
 Take = Callable[[bytes], object]
 Door = tuple[Sequence[bytes], Take, Callable[[], object]]
-"""Valid inputs; what takes any; what is to be true at the end."""
+"""The seed inputs, a function that consumes one input, and a final invariant check."""
 
 
 def nothing() -> None:
-    """Nothing is left to check."""
+    """Do nothing, for targets without a final invariant."""
 
 
 def let_in(users: Users, *rights: str) -> None:
-    """Ann, by her certificate or her token."""
+    """Create the user "ann", who can authenticate by certificate or with `TOKEN`."""
     users.apply(UserChange("", 0, "set", "ann", rights))
     users.apply(UserChange("", 0, "token", "ann", key=key_of(TOKEN), ends_ms=1 << 50))
 
 
 def frames() -> Door:
-    """The stream of a connection, in any pieces."""
+    """Fuzz the frame reader."""
     readers = [FrameReader(1000)]
 
     def take(data: bytes) -> None:
@@ -113,7 +113,7 @@ def frames() -> Door:
 
 
 def greetings() -> Door:
-    """The first frame of a connection."""
+    """Fuzz handshake decoding and validation."""
     local = local_node()
 
     def take(data: bytes) -> None:
@@ -125,7 +125,7 @@ def greetings() -> Door:
 
 
 def messages(engine: str) -> Door:
-    """What a peer says."""
+    """Fuzz the decoding of an engine's peer messages."""
     kind = ENGINES[engine].message_type | TransferMessage
     decode = msgspec.msgpack.Decoder(kind).decode
 
@@ -138,7 +138,7 @@ def messages(engine: str) -> Door:
 
 
 def tokens() -> Door:
-    """What stands in a greeting in place of a certificate: only the very token lets anybody in."""
+    """Fuzz token authentication, which must accept only exact, unexpired credentials."""
     shell = Shell()
     let_in(shell.clients.users, "all")
     ended, password = TOKEN + "ended", TOKEN + "password"
@@ -148,7 +148,8 @@ def tokens() -> Door:
     def take(data: bytes) -> None:
         token = data.decode("utf-8", "replace")
         wire = shell.accept_client(GUEST, token=token)
-        assert token == password or bool(shell.clients.streams) is (token == TOKEN)  # (too many guesses bar passwords)
+        # Failed attempts can lock out the password.
+        assert token == password or bool(shell.clients.streams) is (token == TOKEN)
         wire.lose()
         shell.clock.advance(1)
 
@@ -156,8 +157,11 @@ def tokens() -> Door:
 
 
 def requests(name: str, *, has_lines: bool = False) -> Door:
-    """What the operator and a user with few rights ask for, in frames or in lines of JSON. One replica applies each
-    request by itself and takes snapshots, another applies all at once: they may not differ."""
+    """Fuzz requests from the operator and from a restricted user.
+
+    One replica applies requests individually and takes snapshots, and another applies them in one batch. They must
+    converge.
+    """
     application = APPLICATIONS[name].state_machine()
     shell = Shell(application=application)
     one, other = (ReplicatedState(APPLICATIONS[name].state_machine(), 10**6, state_mib=1) for _ in range(2))
@@ -177,7 +181,8 @@ def requests(name: str, *, has_lines: bool = False) -> Door:
             one.photograph()
 
     def take(data: bytes) -> None:
-        who = ANN if (b"92233808" if has_lines else b"\xcf\x80\0\x08") in data else None  # how her sessions begin
+        # The prefix of ann's session IDs.
+        who = ANN if (b"92233808" if has_lines else b"\xcf\x80\0\x08") in data else None
         if who not in wires:
             wires[who] = shell.accept()
             wires[who].who = who
@@ -214,8 +219,7 @@ def requests(name: str, *, has_lines: bool = False) -> Door:
 
 
 def pages() -> Door:
-    """What comes to the HTTP port of a real node, from a user who may do everything. Only its members never change:
-    it would dial them."""
+    """Fuzz a real node's HTTP port with all permissions. Reconfiguration is stubbed out to prevent dialing."""
     folder, reactor = tempfile.TemporaryDirectory(), EPollReactor()
     port, http = free_ports(2)
     config = parse(make_config(0, ports=[(port, http)]), f"{folder.name}/cluster.yml")
@@ -252,7 +256,7 @@ def pages() -> Door:
         assert not node.failure
 
     orders: list[tuple[str, dict[str, Any]]] = [
-        *((order, {}) for order in RIGHTS if order != "handover"),  # it would take no commands for a while
+        *((order, {}) for order in RIGHTS if order != "handover"),  # A resignation would block later proposals.
         ("watch", {"watch": "a", "told": 1}),
         ("members", {"epoch": 0, "format": NEWEST, "members": [{"node": 1, "address": "127.0.0.1:1"}]}),
         ("users", {"kind": "set", "name": "ben", "rights": ["account 1"]}),
@@ -270,7 +274,7 @@ def pages() -> Door:
 
 
 def handshakes() -> Door:
-    """What comes before anybody has proved a name."""
+    """Fuzz the TLS ClientHello."""
     with tempfile.TemporaryDirectory() as folder:
         issue(Path(folder), "demo", {1: ["127.0.0.1"]})
         identity = Identity(node_file(Path(folder), 1))
@@ -290,8 +294,11 @@ def handshakes() -> Door:
 
 
 def records() -> Door:
-    """What a guest says behind the handshake. Each line is a record: one with "?" says goodbye, one with "!" is not
-    encrypted, and comes many times."""
+    """Fuzz the TLS records from a client without a certificate.
+
+    Each input line is a record. "?" sends close_notify, and a line that starts with "!" is sent repeatedly without
+    encryption.
+    """
     with tempfile.TemporaryDirectory() as folder:
         issue(Path(folder), "demo", {1: []})
         identity, guest = Identity(node_file(Path(folder), 1)), Identity(Path(folder) / "ca.crt").papers
@@ -331,7 +338,7 @@ def records() -> Door:
 
 
 def configurations() -> Door:
-    """`cluster.yml`."""
+    """Fuzz the `cluster.yml` parser."""
 
     def take(data: bytes) -> None:
         with suppress(ConfigError):
@@ -341,7 +348,7 @@ def configurations() -> Door:
 
 
 def snapshots() -> Door:
-    """A peer's snapshot, and a backup."""
+    """Fuzz snapshot and backup loading."""
     state = ReplicatedState(APPLICATIONS["kv"].state_machine(), 10**6)
     for run in msgspec.msgpack.decode(body("kv"), type=list[bytes])[:3]:
         state.apply(Slot(state.applied + 1), state.decoder.decode(run))
@@ -374,7 +381,7 @@ DOORS: Final[dict[str, Callable[[], Door]]] = {
 
 
 def changed(rand: Callable[[], float], data: bytes, other: bytes) -> bytes:
-    """A valid input with one to three changes; now and then without any."""
+    """Apply up to three random mutations to `data`, using `other` for splicing."""
     for _ in range(int(rand() * 4)):
         at, kind = int(rand() * (len(data) + 1)), int(rand() * 6)
         if kind == 0:
@@ -389,11 +396,11 @@ def changed(rand: Callable[[], float], data: bytes, other: bytes) -> bytes:
 
 
 def run(name: str, seed: int, seconds: float = SLICE_S, inputs: int = 1 << 62) -> int:
-    """Feed a door for a while. Returns how many inputs it has taken."""
+    """Fuzz a target up to a CPU time or input limit, and return the number of inputs."""
     valid, take, check = DOORS[name]()
     rand = random.Random(seed).random
     count, end, data = 0, time.process_time() + seconds, b""
-    failures: list[Failure] = []  # Twisted catches some, and only logs them
+    failures: list[Failure] = []  # Exceptions that Twisted catches and logs.
 
     def observe(event: Any) -> None:
         if "log_failure" in event:
@@ -419,7 +426,7 @@ def run(name: str, seed: int, seconds: float = SLICE_S, inputs: int = 1 << 62) -
 
 
 def main(wanted: str, seed: str = "") -> None:
-    """See above."""
+    """Fuzz all targets for a number of inputs, or rerun one target if a seed is given."""
     if seed:
         run(wanted, int(seed))
         return

@@ -1,4 +1,4 @@
-"""What the tests of the network shell share: transports, a driver and a cluster that only record."""
+"""Test doubles and message builders for the server's network layer."""
 
 import random
 from collections.abc import Callable, Sequence
@@ -48,12 +48,12 @@ ME, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
 encode = msgspec.msgpack.encode
 
 Pump = Callable[[Callable[[], object]], None]
-"""Turns a real reactor until something is true."""
+"""A function that iterates a real reactor until a condition is true."""
 
 
 def close(reactor: EPollReactor) -> None:
-    """Give back the files of a reactor."""
-    for _ in range(3):  # ports that were told to close do so in the next turn
+    """Close all of a reactor's file descriptors."""
+    for _ in range(3):  # Ports close in the turn after `stopListening`.
         reactor.iterate(0)
     for reader in [*reactor.removeAll(), *reactor._internalReaders]:
         reader.connectionLost(Failure(ConnectionDone()))
@@ -61,11 +61,11 @@ def close(reactor: EPollReactor) -> None:
 
 
 class FakeTransport:
-    """A connection whose other side is the test."""
+    """An in-memory transport whose remote end is controlled by the test."""
 
     def __init__(self) -> None:
         self.written: list[bytes] = []
-        """One entry per `write`."""
+        """The data of each `write` call."""
         self.is_reading = True
         self.is_half_closed = False
         self.is_aborted = False
@@ -74,26 +74,26 @@ class FakeTransport:
         self.producer: Any = None
         self.protocol: Any = None
         self.when_read: Callable[[], None] = lambda: None
-        """What the end of a turn would do with what was said."""
+        """Hook that stands in for end-of-turn processing after `feed_frames`."""
 
     def connect(self, protocol: Any) -> None:
         self.protocol = protocol
         protocol.makeConnection(self)
 
     def say(self, *payloads: bytes) -> None:
-        """The other side sends frames, in one chunk."""
+        """Deliver frames to the protocol in a single read."""
         self.protocol.dataReceived(b"".join(map(frame, payloads)))
         self.when_read()
 
     def lose(self) -> None:
-        """The connection ends."""
+        """Report a clean disconnect to the protocol."""
         self.protocol.connectionLost(Failure(ConnectionDone()))
 
     def heard(self) -> list[bytes]:
-        """The frames that the other side has got so far."""
+        """Return the payloads of all frames written so far."""
         return list(FrameReader(1 << 30).feed(b"".join(self.written)))
 
-    # What protocols call.
+    # Transport interface
 
     def write(self, data: bytes) -> None:
         assert not self.is_aborted
@@ -133,7 +133,7 @@ class FakeTransport:
 
 
 class FakeConnector:
-    """A connection attempt that the test decides on."""
+    """A connection attempt whose outcome is controlled by the test."""
 
     def __init__(self, address: Address, factory: Any) -> None:
         self.port, self.factory = address.port, factory
@@ -152,7 +152,7 @@ class FakeConnector:
 
 
 class FakeSockets:
-    """Records attempts to connect."""
+    """A socket factory that records connection attempts."""
 
     def __init__(self) -> None:
         self.attempts: list[FakeConnector] = []
@@ -163,7 +163,7 @@ class FakeSockets:
 
 
 class FakeRequests:
-    """The driver as the client port sees it."""
+    """A `RequestSink` that records submitted requests and has an adjustable budget."""
 
     def __init__(self) -> None:
         self.is_congested = self.is_outrun = False
@@ -192,7 +192,7 @@ class FakeRequests:
 
 
 class FakeMetrics:
-    """Counts what the client port counts."""
+    """An in-memory implementation of `ClientMetrics`."""
 
     def __init__(self) -> None:
         self.client_requests: dict[tuple[str, str], int] = {}
@@ -206,7 +206,7 @@ class FakeMetrics:
 
 
 class Shell:
-    """The network shell of node 1 of three, with everything around it faked."""
+    """The network layer of node 1 in a three-node cluster, with a fake clock, sockets and driver."""
 
     def __init__(self, application: Application | None = None) -> None:
         self.clock = Clock()
@@ -248,7 +248,7 @@ class Shell:
         )
 
     def accept(self) -> FakeTransport:
-        """Somebody connects."""
+        """Open an inbound connection without sending a handshake."""
         protocol = self.listener.buildProtocol(None)
         assert protocol is not None
         transport = FakeTransport()
@@ -270,7 +270,7 @@ class Shell:
         return transport
 
     def link_up(self, node: NodeId = TWO) -> FakeTransport:
-        """Our stream to a peer, past the handshake. Forgets what was written for it."""
+        """Complete the outbound handshake with a peer, and clear the recorded writes."""
         attempt = next(a for a in reversed(self.sockets.attempts) if a.port == 7100 + node)
         transport = attempt.succeed()
         self.end_turn()
@@ -279,7 +279,7 @@ class Shell:
         return transport
 
     def end_turn(self) -> None:
-        """The reactor has read all that there was."""
+        """Run the scheduled end-of-turn processing."""
         self.clock.advance(0)
 
     def _flush(self) -> None:
@@ -315,7 +315,7 @@ def client_hello(**changes: Any) -> ClientHello:
 
 
 def request(seq: int = 1, client: int = 7, amount: int = 10) -> bytes:
-    """A deposit, as it comes in a frame."""
+    """Encode a deposit command as a frame payload."""
     return encode(Command(ClientId(client), -1, seq, 1, BankOp(DEPOSIT, 3, amount)))
 
 
@@ -332,7 +332,7 @@ def learn(sender: NodeId = TWO) -> Learn:
 
 
 class Heard(NamedTuple):
-    """A greeting and what came behind it."""
+    """A handshake reply and the frames that followed it."""
 
     greeting: ClientGreeting | PeerWelcome
     rest: list[bytes]
@@ -347,7 +347,7 @@ def read_greeting(transport: FakeTransport) -> Heard:
 
 
 def rejection(transport: FakeTransport) -> str:
-    """The reason for which a connection was rejected."""
+    """Assert that the handshake was rejected, and return the reason code."""
     greeting = read_greeting(transport).greeting
     assert isinstance(greeting, Rejected), greeting
     return greeting.reason

@@ -1,4 +1,4 @@
-"""A clock that is wrong for a moment leaves nothing behind: not in the state, not on the live page."""
+"""Tests that temporary clock errors have no lasting effect on revocations or the live UI."""
 
 import json
 import time
@@ -44,7 +44,7 @@ def test_certificates_are_taken_back_at_a_date_that_most_nodes_believe(
     orders.users(order)
     _, change, _ = inputs.call.call_args.args
     assert change.time_ms == expected_ms
-    with pytest.raises(ValueError, match=r"are 8640\d s ahead of yours"):  # most nodes may be wrong alike
+    with pytest.raises(ValueError, match=r"are 8640\d s ahead of yours"):  # A majority can share the same error.
         orders.users(order | {"caller_ms": NOW_MS - DAY_MS})
     orders.users({"kind": "remove", "name": "ann", "caller_ms": NOW_MS - DAY_MS})
     assert inputs.call.call_args.args[1].time_ms == NOW_MS - DAY_MS

@@ -1,4 +1,4 @@
-"""When room is short whoever comes is let in, and who holds much and says nothing goes."""
+"""Tests for connection eviction and the client memory budget."""
 
 import gc
 import weakref
@@ -27,7 +27,7 @@ OPERATOR = Who("demo", "user", "operator")
 
 @pytest.fixture
 def shell() -> Shell:
-    """A node with places for three clients and two newcomers."""
+    """Create a server with capacity for three clients and two unauthenticated connections."""
     made = Shell()
     made.connections.room.clients.most = 3
     made.connections.room.newcomers.most = 2
@@ -35,7 +35,7 @@ def shell() -> Shell:
 
 
 def held_by(shell: Shell) -> int:
-    """What a node holds for strangers."""
+    """Return the memory used by client and unauthenticated connections."""
     room = shell.connections.room
     return sum(one.held_bytes for places in (room.newcomers, room.clients) for one in places)
 
@@ -138,11 +138,11 @@ def test_places_come_back(shell: Shell) -> None:
     assert not any((shell.connections.room.newcomers, shell.connections.room.clients))
 
 
-# Bytes
+# Memory budget
 
 
 def start_long_frame(transport: FakeTransport, size: int = CLIENT_FRAME_BYTES_MAX) -> None:
-    """Begin a frame and never finish it."""
+    """Send the start of a maximum-size frame."""
     transport.protocol.dataReceived(CLIENT_FRAME_BYTES_MAX.to_bytes(4, "big") + bytes(size - 1))
 
 
@@ -211,7 +211,7 @@ def test_what_is_kept_of_a_frame_in_small_pieces_takes_no_more_than_its_bytes(si
     assert len(reader._chunks) <= max(64, reader.held_bytes // 1024) + 1
 
 
-# Descriptors
+# File descriptors
 
 
 @pytest.mark.parametrize("descriptors", [64, 512, 1024, 4096, DESCRIPTORS_WANTED, 1 << 20])
@@ -232,7 +232,7 @@ def test_all_places_together_leave_descriptors_for_peers_and_disk(descriptors: i
         )
 
 
-# Memory
+# Reference cycles
 
 
 def test_nothing_is_left_of_a_lost_connection_until_garbage_is_collected(shell: Shell) -> None:

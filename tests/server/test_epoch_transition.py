@@ -25,7 +25,7 @@ DEPOSIT_ONE = encode(Command(ClientId(7), 0, 1, 1, BankOp(DEPOSIT, 1, 1)))
 
 
 def started() -> tuple[Shell, FakeTransport, FakeTransport]:
-    """A node, its stream to node 2, and that from node 2."""
+    """Return a server with its outbound and inbound connections to node 2."""
     shell = Shell()
     shell.links.start()
     to, of = shell.link_up(TWO), shell.accept_peer(TWO)
@@ -102,7 +102,7 @@ def test_a_stranger_from_a_later_epoch_is_a_rival_while_it_dials(
     shell, _, _ = started()
     shell.accept_peer(NodeId(sender), epoch=epoch)
     shell.clock.advance(REDIAL_MAX_S)
-    shell.accept_peer(NodeId(sender + 1), epoch=epoch)  # the advice stays the same
+    shell.accept_peer(NodeId(sender + 1), epoch=epoch)  # A second node must not change the message.
     assert ("paxosctl rescue 4" in shell.links.rival(began_empty=began_empty)) == is_rival
     shell.clock.advance(3 * REDIAL_MAX_S)
     assert not shell.links.rival(began_empty=began_empty)
@@ -141,7 +141,7 @@ def test_clients_are_let_in_and_told_nothing_until_the_next_members_serve(is_in_
     client = shell.accept_client()
     client.say(DEPOSIT_ONE)
     shell.end_turn()
-    assert len(client.heard()) == 1  # the welcome
+    assert len(client.heard()) == 1  # Only the handshake reply.
     assert not shell.requests.taken
     shell.clients.is_draining = False
     if is_in_time:

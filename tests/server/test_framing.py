@@ -1,4 +1,4 @@
-"""One connection: frames in any chunks, one write per turn, back-pressure, last words."""
+"""Tests for frame parsing, write coalescing, backpressure and graceful close."""
 
 import itertools
 from collections.abc import Iterator
@@ -14,7 +14,7 @@ from tests.server.helpers import FakeTransport, Shell
 
 
 class Recorder:
-    """A role that keeps what it is told."""
+    """A frame handler that records its callbacks."""
 
     def __init__(self) -> None:
         self.frames: list[bytes] = []
@@ -37,7 +37,7 @@ class Recorder:
 
 
 class Wired:
-    """A connected connection."""
+    """A `FrameConnection` attached to a fake transport."""
 
     def __init__(self, frame_bytes_max: int = 1 << 20) -> None:
         self.shell = Shell()

@@ -1,4 +1,4 @@
-"""A little of `make fuzz`: what once was a fault, and some new inputs for every door."""
+"""Replay of the regression corpus and a short fuzzing run for each target."""
 
 import pytest
 

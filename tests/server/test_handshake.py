@@ -1,4 +1,4 @@
-"""Who is let in: every way in which a handshake can fail, and what cannot be a handshake at all."""
+"""Tests for handshake decoding and validation."""
 
 from typing import Any
 

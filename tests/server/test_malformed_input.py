@@ -1,4 +1,4 @@
-"""Strange and hostile byte streams: they end their own connection, and nothing else happens."""
+"""Tests that malformed input affects only the connection that sent it."""
 
 import random
 from collections.abc import Callable
@@ -32,7 +32,7 @@ def is_over(transport: FakeTransport) -> bool:
 
 
 def feed(transport: FakeTransport, data: bytes, rng: random.Random) -> None:
-    """Send bytes in chunks, as long as the connection lasts."""
+    """Deliver data in random chunks until the connection closes."""
     while data and not is_over(transport):
         size = rng.randint(1, 1 + len(data))
         transport.protocol.dataReceived(data[:size])
@@ -40,12 +40,12 @@ def feed(transport: FakeTransport, data: bytes, rng: random.Random) -> None:
 
 
 def check_undisturbed(shell: Shell, client: FakeTransport, peer: FakeTransport) -> None:
-    """Those who were there before are still served, and only valid input has reached the driver."""
+    """Assert that the existing client and peer connections still work."""
     assert not is_over(client)
     shell.requests.taken.clear()
     client.say(request(1000, client=1))
     assert [command.seq for _, command in shell.requests.taken] == [1000]
-    if shell.links.streams[TWO].connection is peer.protocol:  # a valid greeting of node 2 would have replaced it
+    if shell.links.streams[TWO].connection is peer.protocol:  # Unless the input was a valid handshake for node 2.
         shell.received.clear()
         peer.say(encode(heartbeat(stamp=1000)))
         assert shell.received == [(TWO, heartbeat(stamp=1000))]

@@ -1,4 +1,4 @@
-"""The command line: what is wrong is said before the reactor runs."""
+"""Tests for the node's command line and its startup checks."""
 
 import contextlib
 import json
@@ -29,7 +29,7 @@ from tests.relaxed_timeouts import STEADY
 
 @pytest.fixture
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    """A folder with a cluster.yml of three nodes; node 1 has a new disk, 2 has run before, 3 is half made."""
+    """Create a three-node configuration in which node 1 is empty, 2 has data and 3 is partly initialized."""
     (tmp_path / "cluster.yml").write_text(make_config(1))
     (tmp_path / "data/2").mkdir(parents=True)
     (tmp_path / "data/2/node.db").write_text("")
@@ -164,7 +164,6 @@ def test_first_start_is_for_a_directory_that_is_missing_or_empty() -> None:
 
 
 def test_a_node_that_runs_is_not_started_again(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Its ports would only say that they are in use."""
     lock = Lock(folder / "data/2")
     try:
         with pytest.raises(SystemExit):
@@ -230,7 +229,7 @@ def test_twistd_finds_the_plugin() -> None:
     assert maker.makeService is options_module.makeService
 
 
-# As processes
+# Subprocess tests
 
 NODE_COMMAND = [sys.executable, "-m", "paxos_twisted.server"]
 TWISTD = [sys.executable, "-c", "import sys; sys.argv[0] = 'twistd'; from twisted.scripts.twistd import run; run()"]
@@ -357,7 +356,7 @@ def test_a_node_whose_log_nobody_reads_serves_and_ends(folder: Path) -> None:
     ours, its = os.pipe()
     os.set_blocking(its, False)
     with contextlib.suppress(BlockingIOError):
-        while os.write(its, b"full\n" * 1000):  # as a terminal after ctrl-S
+        while os.write(its, b"full\n" * 1000):  # Fill the pipe, like a terminal after Ctrl-S.
             pass
     os.set_blocking(its, True)
     command = [*NODE_COMMAND, "--config", "one.yml", "--node-id", "1", "--first-start"]
@@ -368,7 +367,7 @@ def test_a_node_whose_log_nobody_reads_serves_and_ends(folder: Path) -> None:
             while not is_ready(http):
                 assert time.monotonic() < deadline
                 time.sleep(0.05)
-            with open(ours, errors="replace") as file:  # now somebody does
+            with open(ours, errors="replace") as file:  # Start draining the pipe.
                 log = iter(file.readline, "")
                 assert next(line for line in log if "this node leads" in line)
                 node.terminate()

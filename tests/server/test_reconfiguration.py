@@ -1,4 +1,4 @@
-"""From whom a node takes the state when the members have changed without it."""
+"""Tests for epoch discovery and learner source selection."""
 
 from math import inf
 from typing import Any
@@ -28,8 +28,11 @@ def ahead(node: int, applied: int, **more: Any) -> NodeStatus:
 
 
 def found_among(monkeypatch: pytest.MonkeyPatch, *statuses: NodeStatus) -> reconfiguration.Found | None:
-    """What node 3 finds. Each of the others gives a state of the slot that it has applied. It knows nodes 1 and 2 as
-    members, and others only from its file."""
+    """Run epoch discovery on node 3 against nodes with the given statuses.
+
+    Nodes 1 and 2 are known members, and the others appear only in the configuration file. Each serves a snapshot at its
+    applied slot.
+    """
     apis = {status.node: MagicMock() for status in statuses}
     for status in statuses:
         head = apis[status.node].long_order.return_value.__enter__.return_value.head
@@ -71,14 +74,13 @@ def test_a_node_of_another_cluster_shuts_nobody_out(monkeypatch: pytest.MonkeyPa
 def test_a_node_that_has_left_does_not_hide_the_members_in_the_file(
     monkeypatch: pytest.MonkeyPatch, epoch_in_file: int, taken: int
 ) -> None:
-    """It knows epoch 2, which has no seat for node 3. Another node of the file has node 3 for a member."""
+    """Have node 1 report an epoch without node 3, while a configured node lists node 3 as a member."""
     found = found_among(monkeypatch, ahead(1, 20, epoch=2, members=MEMBERS[:2]), ahead(7, 30, epoch=epoch_in_file))
     assert found is not None
     assert found.epoch.number == taken
 
 
 def test_a_node_with_other_settings_does_not_catch_up() -> None:
-    """Once it was let in, the members would refuse it."""
     apis_at = MagicMock()
     learner = Learner(NodeId(4), parse(make_config(1, cluster="demo"), "cluster.yml").shared, apis_at)
     learner.begin([ahead(1, 20, ready=True, settings="others")], "disk 4")
@@ -87,7 +89,7 @@ def test_a_node_with_other_settings_does_not_catch_up() -> None:
 
 
 def waits_of_a_learner(monkeypatch: pytest.MonkeyPatch, *needs_s: float) -> tuple[Learner, list[float]]:
-    """A learner, and how long it has waited in vain each time. Its sources answer after so many seconds."""
+    """Run a learner against sources with the given latencies, and return it with the timeouts that expired."""
     waits = []
 
     def passage_behind(api: NodeApi, place: Place, *_: object, **__: object) -> Passage:

@@ -1,4 +1,4 @@
-"""Of a busy minute a node keeps what is rare, and a little of the rest."""
+"""Tests for the downsampling of flight recorder data."""
 
 from paxos_twisted.server.recording_sampler import ROWS_LAST, ROWS_MAX, SLOW_NS, Noted, some_calls, some_messages
 

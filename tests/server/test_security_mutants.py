@@ -1,5 +1,7 @@
-"""Ways to get security wrong, and the test that notices each. Those that need a whole cluster, such as rights that only
-the leader checks, are among the simulator's: `paxos_twisted_lab.simulator.mutants.permissions`."""
+"""Mutation tests that verify that each security bug is caught by a specific test.
+
+Mutants that need a whole cluster are in `paxos_twisted_lab.simulator.mutants.permissions`.
+"""
 
 import inspect
 import textwrap
@@ -122,7 +124,7 @@ MUTANTS: dict[str, tuple[Any, str, str, Callable[..., None]]] = {
         quota.test_a_user_has_his_part_of_the_state_and_leaves_the_rest_to_others,
     ),
 }
-"""A function, some of its text, what stands there instead, and the test."""
+"""For each mutant: the function, its original source text, the replacement, and the test that must fail."""
 
 
 @pytest.mark.parametrize("name", MUTANTS)

@@ -1,4 +1,4 @@
-"""Whole nodes in one process, on real sockets and real disks: they start, serve, stop, restart and fail as promised."""
+"""Tests of complete nodes in one process, with real sockets and storage."""
 
 import errno
 import shutil
@@ -55,7 +55,7 @@ def configuration(folder: Path, more: str = STEADY) -> Config:
 
 
 class Cluster:
-    """Three nodes on one reactor."""
+    """Three nodes that share one reactor."""
 
     def __init__(self, reactor: EPollReactor, pump: Pump, folder: Path) -> None:
         self.reactor = reactor
@@ -86,7 +86,7 @@ class Cluster:
         assert ends == [None] * len(nodes)
 
     def until_ready(self) -> None:
-        """All agree on a leader, and all are linked to all who run."""
+        """Wait until all running nodes are ready, connected and agreed on a leader."""
         self.pump(
             lambda: (
                 self.leader
@@ -102,7 +102,7 @@ class Cluster:
 
     @property
     def leader(self) -> int:
-        """The node that all agree on, or 0."""
+        """The leader that all nodes agree on, or 0."""
         leaders = {node.parts.driver.leader if node.parts else NO_NODE for node in self.nodes.values()}
         return leaders.pop() if len(leaders) == 1 and NO_NODE not in leaders else 0
 
@@ -118,7 +118,7 @@ def cluster(reactor: EPollReactor, pump: Pump, tmp_path: Path, monkeypatch: pyte
 
 
 class Client:
-    """A client with one connection."""
+    """A minimal bank client on a single socket."""
 
     def __init__(self, cluster: Cluster, node: int, client: int = 7) -> None:
         self.cluster = cluster
@@ -141,7 +141,7 @@ class Client:
         self.sock.sendall(frame(encode(Command(ClientId(self.client), -1, seq, seq, op))))
 
     def next(self) -> Any:
-        """Wait for the next frame. None: the node has closed the connection."""
+        """Wait for the next frame, or return None if the node closes the connection."""
         is_closed = False
 
         def is_there() -> bool:
@@ -161,7 +161,7 @@ class Client:
         return self.frames.pop(0) if self.frames else None
 
     def result(self) -> BankResult:
-        """Wait for the answer."""
+        """Wait for the next frame, which must be a result."""
         answer = self.next()
         assert isinstance(answer, Answer), answer
         return msgspec.convert(answer.result, BankResult)
@@ -186,9 +186,9 @@ def test_a_cluster_serves_survives_a_stop_and_keeps_its_money(cluster: Cluster) 
     assert cluster.leader not in (0, leader)
     client = Client(cluster, cluster.leader)
     client.next()
-    client.deposit(100)  # a repetition: answered as before, done once
+    client.deposit(100)  # A retry must return the cached result.
     balances = [client.result().balance]
-    while balances[-1] < 1000:  # the new leader may have to decide the last runs again, and answers them here then
+    while balances[-1] < 1000:  # Skip replies to earlier commands that the new leader recovered.
         balances.append(client.result().balance)
     assert balances[-1] == 1000
     client.balance(101)
@@ -219,7 +219,7 @@ def test_the_live_page_knows_what_a_client_has_given_up(cluster: Cluster) -> Non
     client.deposit(1)
     client.result()
     assert tape is not None
-    tape.on_asked([Command(ClientId(7), -1, seq, seq, None) for seq in range(2, 5000)])  # nobody answers these
+    tape.on_asked([Command(ClientId(7), -1, seq, seq, None) for seq in range(2, 5000)])  # These never complete.
     assert len(tape.reel().waiting) == 1
     client.deposit(5000)
     client.result()
@@ -246,7 +246,7 @@ def test_a_node_remembers_an_election_after_a_minute_of_full_load(cluster: Clust
     def learn(slot: int) -> Learn:
         return Learn(cluster.leader, Slot(slot), Round(1))
 
-    live._samples.clear()  # however long the start has taken
+    live._samples.clear()  # Discard the samples from startup.
     note((NodeId(1),), Prepare(cluster.leader, Slot(0), Round(1)))
     kinds, size = minute(58)
     assert kinds >= {"Prepare", "Learn"}
@@ -368,7 +368,7 @@ def test_a_copied_data_directory_waits_for_everybody_unless_the_operator_answers
     cluster.until_ready()
     cluster.stop(1, 2, 3)
     folder = cluster.config.node(1).data_dir
-    folder.rename(folder.with_name("moved"))  # the same file under another name is no copy
+    folder.rename(folder.with_name("moved"))  # A rename alone would keep the file ID.
     shutil.copytree(folder.with_name("moved"), folder)
     cluster.start(1, 2)
     cluster.pump(lambda: "is a copy" in (cluster.nodes[1].ready() or "") and cluster.nodes[2].parts)
@@ -398,7 +398,7 @@ def test_a_driver_that_raises_stops_its_node_and_no_other(cluster: Cluster, meth
     client.next()
     victim = cluster.nodes[leader]
     driver = victim.inputs.driver
-    if method == "on_persisted":  # the store was given this method as it was
+    if method == "on_persisted":  # Break the engine, since the driver's method may already be bound.
         driver.engine.on_persisted = lambda write_no: 1 // 0  # type: ignore[method-assign]
     else:
         break_driver(cluster, method)
@@ -409,7 +409,8 @@ def test_a_driver_that_raises_stops_its_node_and_no_other(cluster: Cluster, meth
     cluster.pump(lambda: leader in cluster.failures)
     assert cluster.failures[leader].startswith("something is wrong in here: ")
     reply = client.next()
-    if method == "on_persisted" and reply is not None:  # two other votes decided it before, and that is right
+    # The other two votes may already have decided the command.
+    if method == "on_persisted" and reply is not None:
         reply = client.next()
     assert reply is None, "nothing may be said by a node that is wrong"
     assert victim.ready() == cluster.failures[leader]
@@ -431,7 +432,8 @@ def test_a_disk_that_fails_stops_the_node(cluster: Cluster, monkeypatch: pytest.
 
     client = Client(cluster, leader)
     client.next()
-    monkeypatch.setattr(cluster.nodes[leader].store, "_write", fail)  # from now on: it writes also without being asked
+    # Patch after connecting, because background writes also fail.
+    monkeypatch.setattr(cluster.nodes[leader].store, "_write", fail)
     client.deposit(1)
     cluster.pump(lambda: leader in cluster.failures)
     assert "Input/output error" in cluster.failures[leader]
@@ -451,11 +453,11 @@ def test_a_full_disk_is_told_to_the_engine_and_taken_back(cluster: Cluster) -> N
     cluster.pump(lambda: node.inputs.driver.disk_state is DiskState.GOOD)
 
 
-# Members
+# Membership
 
 
 def change_members(cluster: Cluster, *nodes: int) -> None:
-    """Until all nodes that run have applied it."""
+    """Propose a new member list, and wait until all running nodes have applied it."""
     drivers = {number: node.inputs.driver for number, node in cluster.nodes.items()}
     epoch = drivers[cluster.leader].state.epoch
     seats = tuple(
@@ -467,7 +469,7 @@ def change_members(cluster: Cluster, *nodes: int) -> None:
 
 
 def until(client: Client, kind: type[Any]) -> Any:
-    """The next frame of this kind."""
+    """Return the next reply of type `kind`, skipping others."""
     while not isinstance(found := client.next(), kind):
         assert found is not None, "the connection was closed"
     return found
@@ -505,7 +507,7 @@ def test_a_node_that_has_left_still_has_the_state_after_a_restart(cluster: Clust
 
 
 def test_a_node_whose_id_goes_to_another_data_directory_leaves_the_members_alone(cluster: Cluster) -> None:
-    """It moves to another machine, and still runs on the old one."""
+    """Reassign a node's ID to another data directory while the old process keeps running."""
     cluster.start(1, 2, 3, first_start=True)
     cluster.until_ready()
     leader = cluster.nodes[cluster.leader]
@@ -541,7 +543,7 @@ def test_a_command_behind_a_seal_is_asked_for_again_at_the_same_node(cluster: Cl
     cluster.start(1, 2, 3, first_start=True)
     cluster.until_ready()
     client, driver = Client(cluster, cluster.leader), cluster.nodes[cluster.leader].inputs.driver
-    client.next()  # the welcome
+    client.next()  # Skip the handshake reply.
     client.deposit(1)
     assert client.result().balance == 10
     founders = driver.participation.standing.founders
@@ -558,7 +560,7 @@ def test_a_command_behind_a_seal_is_asked_for_again_at_the_same_node(cluster: Cl
 
 @pytest.fixture
 def threads(reactor: EPollReactor) -> Iterator[None]:
-    """A reactor that is turned by hand does not start them."""
+    """Start the thread pool, which a manually iterated reactor does not do."""
     reactor.getThreadPool().start()
     yield
     reactor.getThreadPool().stop()
@@ -587,7 +589,7 @@ def test_a_node_without_room_for_the_next_epoch_waits(cluster: Cluster, monkeypa
     assert not cluster.failures
 
 
-# Orders and status
+# Admin API and status
 
 
 def orders(cluster: Cluster, node: int) -> Orders:
@@ -624,7 +626,8 @@ def test_orders_are_obeyed(cluster: Cluster) -> None:
 
 
 def test_a_leader_that_is_ordered_to_be_cut_off_is_replaced(cluster: Cluster, tmp_path: Path) -> None:
-    cluster.config = configuration(tmp_path, more="")  # silence is to be noticed
+    # Use the default timeouts, so that the partition is detected.
+    cluster.config = configuration(tmp_path, more="")
     cluster.start(1, 2, 3, first_start=True)
     cluster.until_ready()
     leader = cluster.leader
@@ -656,13 +659,13 @@ def test_a_node_tells_its_story_until_nobody_has_asked_for_a_while(
     client.close()
     story = asking.watch({"watch": begun.watch, "told": begun.told})
     assert {line.kind for line in story.lines} >= {"Accept", "decided"}
-    monkeypatch.setattr(trace_stream, "SILENCE_S", 0.01)  # from the next question on
+    monkeypatch.setattr(trace_stream, "SILENCE_S", 0.01)  # Takes effect at the next poll.
     again = asking.watch({"watch": "another", "told": 10**9})
     assert [line.text for line in again.lines][: len(story.lines)] == [line.text for line in story.lines]
-    cluster.pump(lambda: len(parts.links.on_send) == 1)  # the tape of the live page
+    cluster.pump(lambda: len(parts.links.on_send) == 1)  # Only the flight recorder's hook remains.
     assert (parts.driver.on_applied, cluster.nodes[cluster.leader].events.happenings.listener) == (None, None)
     assert asking.watch({}).watch != begun.watch
-    cluster.pump(lambda: len(parts.links.on_send) == 1)  # the tape of the live page
+    cluster.pump(lambda: len(parts.links.on_send) == 1)
 
 
 def test_a_name_that_nobody_knows_is_the_reason_why_a_new_cluster_does_not_begin(

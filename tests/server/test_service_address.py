@@ -1,4 +1,4 @@
-"""Front doors: whoever leads listens there; the operator's commands move an address."""
+"""Tests for service address takeover, leadership hooks and slot skipping."""
 
 from typing import Any
 
@@ -20,7 +20,7 @@ SERVICE = Address("127.0.0.1", 8000)
 
 
 class Host:
-    """One machine with one service port."""
+    """A host with a single service port."""
 
     def __init__(self) -> None:
         self.clock = Clock()
@@ -36,13 +36,13 @@ class Port:
 
 
 class Door:
-    """The front door of one node."""
+    """A `ServiceAddress` with controllable leadership and recorded hooks."""
 
     def __init__(self, host: Host, node: int, **more: str) -> None:
         self.host = host
         self.leads = False
         self.commands: list[tuple[str, str, Deferred[Any]]] = []
-        """Command, PAXOS_LEADS, and what ends it."""
+        """For each hook: the command, the leadership variable, and the Deferred that completes it."""
         self.door = FrontDoor(
             host.clock,  # type: ignore[arg-type]
             NodeId(node),
@@ -69,7 +69,7 @@ class Door:
         return [(command, leads) for command, leads, _ in self.commands]
 
     def end_command(self, code: int = 0) -> None:
-        """The latest command ends."""
+        """Complete the most recent hook."""
         self.commands[-1][2].callback((b"", code))
 
     def lead(self, leads: bool) -> None:
@@ -93,7 +93,7 @@ def test_a_standby_that_finds_the_port_taken_tries_again() -> None:
     host = Host()
     one, two = Door(host, 1), Door(host, 2)
     one.lead(True)
-    two.lead(True)  # elected, while the old leader has not noticed yet
+    two.lead(True)  # The old leader has not stepped down yet.
     host.clock.advance(1)
     assert host.holder is one
     assert two.door.refused > 1
@@ -130,7 +130,7 @@ def test_the_operators_commands_run_in_order_and_one_at_a_time() -> None:
 
 
 class Shells(Clock):
-    """A reactor that starts no process."""
+    """A reactor that records `spawnProcess` calls."""
 
     def spawnProcess(self, *words: Any) -> None:
         self.words = words
@@ -140,7 +140,7 @@ class Shells(Clock):
     ("end", "code"), [(ProcessDone(0), 0), (ProcessTerminated(3), 3), (ProcessTerminated(None, 9), -9)]
 )
 def test_a_command_has_ended_when_its_shell_has(end: Exception, code: int) -> None:
-    """What it has started in the background may go on, and hold its output."""
+    """Leave the pipes open, as a background child would."""
     reactor = Shells()
     command = ShellCommand(reactor, "announce &", {"PAXOS_LEADS": "1"})
     assert reactor.words[1:] == ("/bin/sh", ["/bin/sh", "-c", "announce &"], {"PAXOS_LEADS": "1"})
@@ -165,7 +165,7 @@ def test_a_stopping_node_waits_until_its_address_is_gone() -> None:
     one.lead(True)
     ended: list[object] = []
     one.door.stopService().addCallback(ended.append)
-    one.end_command()  # it was still being announced
+    one.end_command()  # The promotion hook was still running.
     assert one.commands_run()[-1] == ("ip addr del", "0")
     assert not ended
     one.end_command()

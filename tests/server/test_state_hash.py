@@ -1,4 +1,4 @@
-"""The digest of a large state leaves the processor to clients."""
+"""Tests for the CPU limit on state hashing."""
 
 from typing import Any, cast
 
@@ -14,7 +14,7 @@ PIECE_S = 0.004
 
 
 def timed(monkeypatch: pytest.MonkeyPatch, piece_s: float, *, is_busy: bool) -> tuple[int, list[float]]:
-    """Take a digest of which each piece takes so long. Returns the number of pieces, and the rests before them."""
+    """Hash a large state at `chunk_s` per chunk, and return the chunk count and the pauses between steps."""
     bank, clock, next_piece = Bank(), Clock(), Picture.next_piece
     for account in range(1, 100_000):
         bank.apply(BankOp(DEPOSIT, account, 100), 0)

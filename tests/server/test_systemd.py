@@ -1,4 +1,4 @@
-"""What the service manager is told, and how the reactor's lag is measured."""
+"""Tests for systemd notifications and the reactor lag probe."""
 
 import os
 import socket
@@ -12,14 +12,14 @@ from paxos_twisted.server.systemd import LAG_INTERVAL_S, LagProbe, Notifier, Wat
 
 
 class Manager:
-    """A service manager's end of the socket."""
+    """The receiving end of a notification socket."""
 
     def __init__(self, address: str) -> None:
         self.socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         self.socket.bind(address)
 
     def heard(self) -> list[str]:
-        """What has come since the last call."""
+        """Return the messages received since the last call."""
         messages = []
         while True:
             try:
@@ -104,7 +104,7 @@ def test_watchdog_says_ready_once_and_before_that_why_not(manager: tuple[Manager
         "STATUS=the node reads its log",
         "STATUS=no leader is known",
         "READY=1\nSTATUS=serving",
-    ]  # no STOPPING=1: the next epoch of the node begins in the same process
+    ]  # STOPPING=1 is never sent.
     assert clock.getDelayedCalls() == []
 
 
@@ -122,7 +122,7 @@ def test_watchdog_is_fed_at_least_twice_in_its_time_ready_or_not(manager: tuple[
 def test_readiness_is_said_again_when_the_manager_could_not_take_it(manager: tuple[Manager, str]) -> None:
     service, clock, reason = watchdog(manager)
     while service.notifier.watchdog():
-        pass  # until its queue is full
+        pass  # Fill the socket's queue.
     reason.append(None)
     service.startService()
     assert not service.is_ready
@@ -148,8 +148,8 @@ def test_lag_is_how_late_a_call_came() -> None:
     clock.advance(LAG_INTERVAL_S)
     clock.advance(LAG_INTERVAL_S + 0.030)
     assert seen == pytest.approx([0.0, 0.030])
-    clock.advance(LAG_INTERVAL_S - 0.030)  # back in the rhythm
-    clock.advance(2.5)  # the reactor stood still
+    clock.advance(LAG_INTERVAL_S - 0.030)  # Back on schedule.
+    clock.advance(2.5)  # A reactor stall.
     clock.advance(LAG_INTERVAL_S / 2)
     assert seen[2:4] == pytest.approx([0.0, 2.5 - LAG_INTERVAL_S])
     probe.stopService()

@@ -1,4 +1,4 @@
-"""The end of a turn: one flush, one push per connection, whatever came in."""
+"""Tests for end-of-turn scheduling."""
 
 import pytest
 from twisted.internet.task import Clock
@@ -7,7 +7,7 @@ from paxos_twisted.server.turn import Turn
 
 
 class Recorder:
-    """A connection that only notes what is asked of it."""
+    """A `BufferedWriter` that records its calls."""
 
     def __init__(self, notes: list[str], name: str, error: Exception | None = None) -> None:
         self.notes, self.name, self.error = notes, name, error

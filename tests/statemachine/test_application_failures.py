@@ -1,4 +1,4 @@
-"""An application that raises: the operation is undone, refused alike at every replica, and no process ends."""
+"""Tests that an application exception is rolled back and rejected identically on every replica."""
 
 import sys
 from collections.abc import Callable
@@ -43,11 +43,11 @@ def digest(state: ReplicatedState) -> str:
 
 
 class Mistake(Exception):
-    """What the application raises."""
+    """The exception injected into applications."""
 
 
 class RaiseAt:
-    """Lets the code of a file raise before the line that it would execute after `line` others."""
+    """Context manager that raises `InjectedError` after a given number of lines of `file` have run."""
 
     def __init__(self, file: str, line: int) -> None:
         self._file, self._left = file, line
@@ -88,7 +88,7 @@ LIVES: list[tuple[Callable[[], Application], Any, list[Any], list[Any]]] = [
     (
         Chat,
         chat,
-        [post(number) for number in range(67)],  # the room is full: a further message pushes others out
+        [post(number) for number in range(67)],  # Fill the room, so that the next post evicts messages.
         [post(1000), post(1001, "new"), post(3), Rooms(), History("hall"), RemoveRoom("new"), RemoveRoom("hall")],
     ),
     (
@@ -106,7 +106,7 @@ LIVES: list[tuple[Callable[[], Application], Any, list[Any], list[Any]]] = [
         ],
     ),
 ]
-"""Applications, their modules, what was done before, and what is tried."""
+"""Tuples of (application factory, module, setup operations, operations under test)."""
 
 
 @pytest.mark.parametrize(("make", "module", "before", "ops"), LIVES, ids=["kv", "chat", "auction"])
@@ -137,7 +137,7 @@ def test_wherever_an_application_raises_all_is_as_it_was(
 
 
 class Brittle(KeyValueStore):
-    """Raises in the middle of its work at some values."""
+    """Store that raises after writing the value b"no"."""
 
     raised: type[Exception] = Mistake
 
@@ -157,7 +157,7 @@ def test_replicas_refuse_alike_for_ever_and_count_the_slot() -> None:
         assert results[2] == kv.Value(b"1")
         assert (state.commands_applied, state.duplicates) == (3, 1)
     assert digest(first) == digest(second)
-    # One that was repaired meanwhile, and learns it from a snapshot: a late copy must not succeed now.
+    # A replica without the bug installs the snapshot. A late duplicate must still fail there.
     repaired = ReplicatedState(KeyValueStore(), 10**6)
     repaired.install(first.applied, list(pieces_of(first)), digest(first))
     assert do(repaired, failing) == [Refusal("failed")]
@@ -193,7 +193,7 @@ def test_an_application_that_cannot_say_how_large_it_is_goes_on(
 
 
 class BrittleBank(Bank):
-    """Knows one operation less than it should. Writes as applications do that need not be fast."""
+    """Bank that logs every write for rollback, and raises on an amount of 13."""
 
     def apply(self, op: BankOp, client: int) -> Any:
         self.accounts.writable(op.account)
@@ -216,7 +216,7 @@ def test_a_series_fails_as_a_whole() -> None:
     assert (state.commands_applied, state.duplicates) == (4, 4)
 
 
-# --- A number that is used again
+# Sequence number reuse
 
 
 @pytest.mark.parametrize("is_installed", [False, True])
@@ -224,7 +224,7 @@ def test_another_operation_under_a_used_number_is_told_so(is_installed: bool) ->
     state = ReplicatedState(KeyValueStore(), 10**6)
     first, other = command(1, Put("a", b"1")), command(1, Put("a", b"2"))
     do(state, first)
-    if is_installed:  # the mark is part of the state
+    if is_installed:  # The operation checksum must survive a snapshot.
         installed = ReplicatedState(KeyValueStore(), 10**6)
         installed.install(state.applied, list(pieces_of(state)), digest(state))
         state = installed

@@ -1,4 +1,4 @@
-"""Many operations in one request: a slot each, one answer, exactly once as a whole."""
+"""Tests for operation batches, which take one slot per operation and are applied exactly once."""
 
 from typing import Any
 
@@ -37,7 +37,7 @@ def state() -> ReplicatedState:
 
 
 def apply(target: ReplicatedState, *commands: Any) -> list[Any]:
-    """Apply them in as many slots as they take, and decode them before as a replica would."""
+    """Encode, decode and apply commands as a replica would, and return the results without padding."""
     body = b"".join(as_run(encode(c), c) if isinstance(c, Series) else encode(c) for c in commands)
     count = sum(len(c.ops) if isinstance(c, Series) else 1 for c in commands)
     outcomes = target.apply(Slot(target.applied + 1), target.decoder.decode(array_of(body, count)))
@@ -167,7 +167,7 @@ _request = st.tuples(st.booleans(), st.lists(_op, min_size=1, max_size=8))
 def test_in_any_order_of_repetitions_and_cuts_it_is_one_request_after_the_other(
     requests: list[tuple[bool, list[BankOp]]], repeated: list[int], rng: Any
 ) -> None:
-    """Against the obvious: the operations of all requests, each applied once, in the order of their first decision."""
+    """Compare with a reference bank that applies each request once, in order of first decision."""
     sent: list[Any] = []
     for seq, (is_series, ops) in enumerate(requests, 1):
         sent.append(series(seq, *ops) if is_series else Command(ONE, -1, seq, 1, ops[0]))
@@ -198,7 +198,7 @@ def test_in_any_order_of_repetitions_and_cuts_it_is_one_request_after_the_other(
     assert bank.noops == 0
 
 
-# ---- the window
+# The proposer's window
 
 
 def leading(alpha: int) -> Proposer:

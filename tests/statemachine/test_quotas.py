@@ -1,4 +1,4 @@
-"""The state has a quota: all replicas find alike that it is full, and reads and deletes go on."""
+"""Tests that quotas are enforced deterministically and still allow reads and deletes."""
 
 from itertools import count
 from typing import Any
@@ -27,21 +27,21 @@ MIB = 2**20
 
 
 class Replica:
-    """A state to which one client speaks."""
+    """Replicated state with a single client session."""
 
     def __init__(self, application: Any, rows: int, *, is_ordered: bool = True) -> None:
         self.state = ReplicatedState(application, 10**6, is_ordered=is_ordered, state_mib=rows * ROW_BYTES / MIB)
         self.seq = 0
 
     def ask(self, op: Any, seq: int = 0) -> Any:
-        """The result; of a refusal its word."""
+        """Apply `op` and return its result, or the reason if it is rejected."""
         if not seq:
             self.seq = seq = self.seq + 1
         (result,) = self.state.apply(Slot(self.state.applied + 1), [Command(ClientId(1), -1, seq, seq, op)])
         return result.reason if is_refusal(result) else result
 
     def look(self) -> None:
-        """Come to the next place at which all replicas look at the state."""
+        """Advance to the next point at which the quota is checked."""
         if self.state.is_ordered:
             count = LIMITS.shards - (self.state.applied + 1) % LIMITS.shards + 1
             self.state.apply(Slot(self.state.applied + 1), [None] * count)
@@ -125,7 +125,7 @@ def test_whether_it_is_full_comes_with_a_snapshot() -> None:
     one, other = Replica(KeyValueStore(), 1), Replica(KeyValueStore(), 1)
     one.ask(Put("a", b"1" * 200))
     one.look()
-    one.state.application.apply(Delete("a"), 1)  # it has room again, and nobody has looked yet
+    one.state.application.apply(Delete("a"), 1)  # Now below the quota, but not yet rechecked.
     pieces = list(pieces_of(one.state))
     other.state.install(one.state.applied, pieces, digest_of(one.state.applied, pieces))
     other.seq = one.seq
@@ -175,7 +175,7 @@ def test_without_one_order_users_are_weighed_where_all_replicas_have_applied_the
         return Command(session_id(user, next(seqs)), 0, 1, 1, op)
 
     def apply(*commands: Any) -> list[bool]:
-        """Which are refused. The other replica has the other order."""
+        """Apply commands in opposite orders on two replicas, and return which were rejected."""
         results = one.apply(one.applied + 1, commands)
         assert other.apply(other.applied + 1, commands[::-1]) == results[::-1]
         assert [*pieces_of(one)] == [*pieces_of(other)]

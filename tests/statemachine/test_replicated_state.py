@@ -1,4 +1,4 @@
-"""The replicated state: order, exactly once, pictures, and installing a picture elsewhere. [EQ, XO, rule 28]"""
+"""Tests for ordered, exactly-once execution and for creating and installing snapshots. [rule 28]"""
 
 from collections.abc import Sequence
 from typing import Any
@@ -38,19 +38,19 @@ def digest(state: ReplicatedState) -> str:
 
 
 def contents(state: ReplicatedState) -> list[list[tuple[Any, Any]]]:
-    """Everything in the tables, as values that later writes do not change."""
+    """Return a deep copy of the rows of all tables."""
     rows = msgspec.msgpack.encode([list(table.items()) for table in state.tables().values()])
     return msgspec.msgpack.decode(rows)  # type: ignore[no-any-return]
 
 
 def copy_of(state: ReplicatedState) -> ReplicatedState:
-    """Another replica that installed the picture of `state`."""
+    """Return a new replica restored from a snapshot of `state`."""
     other = a_state()
     other.install(state.applied, list(pieces_of(state)), digest(state))
     return other
 
 
-# --- Applying
+# Applying commands
 
 
 def test_commands_are_applied_in_slot_order_and_a_failed_one_takes_its_slot() -> None:
@@ -143,7 +143,7 @@ def test_the_decoder_takes_a_run_with_no_ops_as_it_travels() -> None:
     assert a_state().decoder.decode(array_of(run, 3)) == [first, None, last]
 
 
-# --- Pictures
+# Snapshots
 
 ops = st.builds(
     BankOp,
@@ -166,7 +166,7 @@ cuts = st.lists(st.integers(0, 40), max_size=5).map(sorted)
 
 
 def play(state: ReplicatedState, history: Sequence[BankCommand | None], cuts: Sequence[int]) -> list[Any]:
-    """Apply a history in batches that end at `cuts`."""
+    """Apply a history in batches that end at the indexes in `cuts`."""
     results: list[Any] = []
     for start, stop in zip([0, *cuts], [*cuts, len(history)], strict=True):
         results += state.apply(state.applied + 1, history[start:stop])
@@ -174,7 +174,7 @@ def play(state: ReplicatedState, history: Sequence[BankCommand | None], cuts: Se
 
 
 @given(histories, cuts, cuts)
-def test_replicas_with_equal_slots_are_equal_whatever_the_batches_were(  # [EQ]
+def test_replicas_with_equal_slots_are_equal_whatever_the_batches_were(
     history: list[BankCommand | None], cuts: list[int], other_cuts: list[int]
 ) -> None:
     one, other = a_state(), a_state()
@@ -278,7 +278,7 @@ def test_pieces_stay_far_below_their_limit_and_together_hold_every_row() -> None
     assert contents(other) == contents(state)
 
 
-# --- Installing what is wrong
+# Invalid snapshots
 
 
 def installed_pieces() -> tuple[int, list[bytes], str]:
@@ -364,7 +364,7 @@ KEYS = {
 
 @pytest.mark.parametrize("name", KEYS)
 def test_no_choice_of_keys_makes_a_step_of_a_picture_or_a_write_beside_it_long(name: str) -> None:
-    """Steps are counted in bytes and rows, as time depends on the machine."""
+    """Work is measured in bytes and rows, because timing depends on the host."""
     state = a_state()
     accounts = [KEYS[name](number) for number in range(60_000)]
     state.apply(0, [command(1, BankOp(DEPOSIT, account, 1), client=account) for account in accounts])

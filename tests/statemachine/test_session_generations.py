@@ -1,4 +1,4 @@
-"""Sessions where replicas apply commands in different orders: counted in generations, and gone at barriers only."""
+"""Tests for sessions without a total order, which age in generations and are evicted at barriers."""
 
 from collections.abc import Iterable
 
@@ -54,7 +54,7 @@ def test_where_there_is_one_order_positions_count_as_before() -> None:
 
 
 def busy(one: ReplicatedState, commands: Iterable[Command[BankOp]]) -> None:
-    """Apply them, and a barrier whenever the replica wants one."""
+    """Apply commands, inserting a barrier whenever the replica requests one."""
     for each in commands:
         run(one, msgspec.structs.replace(each, birth=one.birth))
         if one.wants_barrier:
@@ -99,7 +99,7 @@ def test_one_barrier_looks_at_a_bounded_number_of_sessions() -> None:
 
 
 def test_a_session_born_in_the_last_generation_of_the_evicted_one_is_taken_for_it() -> None:
-    """Birth and last activity may be the same generation: the horizon lies one above."""
+    """A session can start and end in one generation, so the horizon must be one higher."""
     one = state()
     run(one, command(7, birth=0))
     run(one, Barrier(oldest=1))
@@ -120,7 +120,7 @@ def test_a_full_part_of_the_table_is_trimmed_at_the_barrier_and_not_before() -> 
 
 
 def test_a_replica_that_has_taken_a_picture_lets_the_same_sessions_go() -> None:
-    """Packed answers count for less. So all must pack alike, also in a part that a picture has made them copy."""
+    """Packed results are smaller, so replicas must pack identically even in shards copied for a snapshot."""
     limits = Limits(shards=2, sessions_per_shard=4, session_bytes=1000)
     one, other = state(limits=limits), state(limits=limits)
     for each in one, other:
@@ -145,7 +145,7 @@ def test_a_barrier_is_wanted_after_enough_commands_or_new_sessions() -> None:
 
 
 def test_a_barrier_is_wanted_when_answers_pile_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Only barriers remove them, and with a long expiry none would come."""
+    """Only barriers evict results, and a long TTL alone would never trigger one."""
     monkeypatch.setattr(sessions, "ANSWERS_ADDED_MAX", 10)
     one = state(expiry=10**15)
     run(one, *(msgspec.structs.replace(command(1, seq), ack=seq) for seq in range(1, 100)))

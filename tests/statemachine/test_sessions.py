@@ -1,8 +1,7 @@
-"""Exactly once: the session table against clients that repeat, reorder, acknowledge and die. [rules 22-26, XO]
+"""Tests for exactly-once execution with clients that retry, reorder, acknowledge and disappear. [rules 22-26]
 
-The slow obvious model is a memory without end: every command that was ever executed, with its result. Against it the
-table, which forgets, must never execute a command twice, never answer a repetition with anything but the first result,
-and refuse only whom its docstring says it refuses.
+The reference model remembers every executed command and its result. Compared with it, the bounded session table must
+never execute a command twice, must return the original result for a retry, and may reject only in the documented cases.
 """
 
 from collections import Counter
@@ -27,7 +26,7 @@ def command(client: int, seq: int, ack: int = 1, birth: int = NO_SLOT) -> Comman
 
 
 def apply(sessions: Sessions, slot: int, cmd: Command[str]) -> Any:
-    """What the replicated state does with a command: the outcome, "executed in slot …" when it is new."""
+    """Deduplicate a command as the state machine does. A new command's result names its slot."""
     outcome = sessions.find(cmd)
     if outcome is None:
         outcome = f"executed in slot {slot}"
@@ -36,17 +35,17 @@ def apply(sessions: Sessions, slot: int, cmd: Command[str]) -> Any:
 
 
 def answers_of(session: Session[str] | PackedSession) -> dict[int, str]:
-    """What a client has been answered, without opening its session."""
+    """Return a session's cached results without unpacking it."""
     answers = msgspec.msgpack.decode(msgspec.msgpack.encode(session.answers), type=dict[int, tuple[int, str]])
     return {seq: answer for seq, (_, answer) in answers.items()}
 
 
 def reason(outcome: Any) -> str:
-    """In one word."""
+    """Return the rejection reason, or "executed" for a result."""
     return outcome.reason if isinstance(outcome, Refusal) else "executed"
 
 
-# --- One rule at a time
+# Individual rules
 
 
 def test_a_repetition_gets_the_first_result_and_is_not_executed() -> None:
@@ -136,7 +135,7 @@ def test_a_refused_command_leaves_no_trace() -> None:
 )
 def test_expiry(silent_slots: int, is_open: bool) -> None:
     sessions = Sessions(str, 1000)
-    slot = LIMITS.shards * LIMITS.shards // LIMITS.shards_at_once  # the visit to part 5
+    slot = LIMITS.shards * LIMITS.shards // LIMITS.shards_at_once  # The slot at which shard 5 is swept.
     apply(sessions, slot - silent_slots, command(5, 1, birth=3))
     sessions.expire(slot)
     assert len(sessions) == is_open
@@ -152,7 +151,7 @@ def test_expiry_visits_one_part_after_the_other() -> None:
 
 
 class TestAfterExpiry:
-    """Client 5 was active last in slot 100 and has expired."""
+    """Behavior after client 5, last active in slot 100, has expired."""
 
     @pytest.fixture
     def sessions(self) -> Sessions:
@@ -183,7 +182,7 @@ def test_a_silent_session_is_packed_and_answers_its_client_all_the_same() -> Non
     apply(sessions, 1, command(5, 2))
     photograph = sessions.table.freeze()
     before = list(photograph)
-    sessions.expire(LIMITS.shards * LIMITS.shards // LIMITS.shards_at_once)  # the visit to part 5
+    sessions.expire(LIMITS.shards * LIMITS.shards // LIMITS.shards_at_once)  # Sweeps shard 5.
     assert isinstance(sessions.table.parts[5][5], PackedSession)
     photograph = sessions.table.freeze()
     assert list(photograph) == before
@@ -193,7 +192,7 @@ def test_a_silent_session_is_packed_and_answers_its_client_all_the_same() -> Non
 
 
 def fill_a_part(sessions: Sessions) -> list[int]:
-    """As many sessions as part 5 takes, in the slots from 0 on."""
+    """Fill shard 5 with sessions, starting at slot 0, and return their client IDs."""
     clients = [5 + LIMITS.shards * number for number in range(LIMITS.sessions_per_shard)]
     for slot, client in enumerate(clients):
         apply(sessions, slot, command(client, 1))
@@ -204,7 +203,7 @@ def test_of_the_younger_half_who_was_silent_for_longest_makes_room_in_a_full_par
     sessions = Sessions(str, 10**9)
     clients = fill_a_part(sessions)
     young = clients[LIMITS.sessions_per_shard // 2 :]
-    apply(sessions, 1000, command(young[0], 2))  # not silent any more
+    apply(sessions, 1000, command(young[0], 2))  # Make it the most recently active.
     newcomer = 5 + LIMITS.shards * LIMITS.sessions_per_shard
     assert reason(apply(sessions, 1001, command(newcomer, 1, birth=1000))) == "executed"
     assert len(sessions) <= LIMITS.sessions_per_shard
@@ -221,7 +220,8 @@ def test_no_number_of_strangers_takes_the_answers_of_who_was_there_before_or_goe
     slot = 1
     for number in range(2, 20 * LIMITS.sessions_per_shard):
         apply(sessions, slot, command(5 + LIMITS.shards * number, 1, birth=slot))
-        if number >= LIMITS.sessions_per_shard and number % 20 == 0:  # it came when the part was full
+        # This client arrives after the shard is full.
+        if number >= LIMITS.sessions_per_shard and number % 20 == 0:
             assert reason(apply(sessions, slot + 1, command(busy, number, ack=number, birth=slot))) == "executed"
         slot += 2
     assert apply(sessions, slot, command(before, 1)) == "executed in slot 0"
@@ -260,7 +260,7 @@ def test_who_came_among_strangers_and_has_asked_again_may_be_silent_for_long() -
 
 
 def test_answers_have_a_bound_in_bytes_and_replicas_agree_about_it() -> None:
-    """Also one that has unpacked a session meanwhile, or has come by a snapshot."""
+    """Replicas agree even if one has unpacked a session or was restored from a snapshot."""
     one, other = Sessions(str, 10**7), Sessions(str, 10**7)
     visit = LIMITS.shards * LIMITS.shards
     size = LIMITS.session_bytes // 10
@@ -271,7 +271,8 @@ def test_answers_have_a_bound_in_bytes_and_replicas_agree_about_it() -> None:
     one.expire(visit - LIMITS.shards * LIMITS.shards // LIMITS.shards_at_once)
     other.expire(visit - LIMITS.shards * LIMITS.shards // LIMITS.shards_at_once)
     assert len(one) == 10
-    assert one.find(command(clients[0], 1)) == "x" * 10  # it holds little: it stays, though it is most silent
+    # The least recently active session survives because it is small.
+    assert one.find(command(clients[0], 1)) == "x" * 10
     photograph, third = one.table.freeze(), Sessions(str, 10**7)
     for rows in photograph:
         third.table.load(rows)
@@ -281,11 +282,11 @@ def test_answers_have_a_bound_in_bytes_and_replicas_agree_about_it() -> None:
     assert dict(one.table.items()) == dict(other.table.items()) == dict(third.table.items())
 
 
-# --- All rules together
+# Randomized comparison with the reference model
 
 
 class Client:
-    """A client as ours is: it acknowledges only what it was told, keeps to its window, and gives up when expired."""
+    """Well-behaved client that acknowledges only received replies and respects the window."""
 
     def __init__(self, number: int, birth: int) -> None:
         self.number = number
@@ -299,9 +300,9 @@ class Client:
 
 
 class World:
-    """Honest clients; a network that keeps every command and delivers it late, twice, in any order; and one replica.
+    """Simulation of one replica, well-behaved clients and a network that delays, duplicates and reorders.
 
-    Everything is small, so that sessions expire, parts are full and windows end all the time.
+    The limits are tiny, so that expiry, eviction and full windows occur constantly.
     """
 
     WINDOW, ROOM, PARTS, EXPIRY = 4, 3, 2, 60
@@ -313,12 +314,12 @@ class World:
         self.slot = NO_SLOT
         self.clients: list[Client] = []
         self.sent: list[Command[str]] = []
-        self.executed: dict[tuple[int, int], str] = {}  # the memory without end
-        self.expired: set[int] = set()  # clients that were refused as expired
-        self.acknowledged: dict[int, int] = {}  # client -> highest ack among its executed commands
-        self.forgotten: dict[int, int] = {}  # part -> newest activity among the sessions that went
-        self.active: dict[int, int] = {}  # open client -> its newest slot
-        self.since: dict[int, int] = {}  # client -> its first slot
+        self.executed: dict[tuple[int, int], str] = {}  # The reference model.
+        self.expired: set[int] = set()  # Clients that have been rejected as expired.
+        self.acknowledged: dict[int, int] = {}  # Client -> highest ack among its executed commands.
+        self.forgotten: dict[int, int] = {}  # Shard -> latest activity of any evicted session.
+        self.active: dict[int, int] = {}  # Live client -> latest slot.
+        self.since: dict[int, int] = {}  # Client -> first slot.
         self.seen: Counter[str] = Counter()
 
     def run(self, steps: int) -> None:
@@ -328,7 +329,7 @@ class World:
             self.check()
 
     def new_client(self) -> None:
-        """It was told `birth` by a node that may be behind."""
+        """Add a client whose session start may come from a lagging node."""
         self.clients.append(Client(len(self.clients), max(self.slot - self.random.choice([0, 0, 5]), NO_SLOT)))
 
     def send(self) -> None:
@@ -340,7 +341,7 @@ class World:
                 client.next_seq += 1
 
     def decide(self) -> None:
-        """Some copy of some command is decided; its client may or may not get the answer."""
+        """Decide a random sent command, and deliver the reply with probability 0.7."""
         if self.sent:
             cmd = self.random.choice(self.sent[-self.random.choice([3, 10, 10, 30, len(self.sent)]) :])
             self.next_slot()
@@ -379,7 +380,7 @@ class World:
             self.next_slot()
 
     def take_over_the_snapshot(self) -> None:  # [scenario 25 session-in-snapshot]
-        """Another replica goes on, which knows only the picture of this one."""
+        """Replace the replica with one restored from its snapshot."""
         photograph = self.sessions.table.freeze()
         self.sessions = Sessions(str, self.EXPIRY, limits=self.LIMITS)
         for rows in photograph:
@@ -395,8 +396,7 @@ class World:
         return {key: row for key, row in self.sessions.table.items() if key >= 0}
 
     def look_for_gone_sessions(self, newcomer: int | None) -> None:
-        """A session goes only when it was silent for too long, or for a newcomer, as the most silent one of the younger
-        half of its part."""
+        """Check that each removed session had expired, or was the correct victim for a new session."""
         still = self.open_clients()
         for client in [client for client in self.active if client not in still]:
             active = self.active.pop(client)
@@ -414,7 +414,7 @@ class World:
             self.forgotten[part] = max(self.forgotten.get(part, NO_SLOT), active)
 
     def check(self) -> None:
-        """The table is what its fields say, and bounded."""
+        """Check that the table matches the model and is within its limits."""
         still = self.open_clients()
         assert {client: row.active for client, row in still.items()} == self.active
         assert len(self.sessions) == len(still)

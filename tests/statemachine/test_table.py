@@ -1,4 +1,4 @@
-"""Tables that are photographed while they change, and stay quick whatever keys they are given."""
+"""Tests for copy-on-write tables and their bounds under arbitrary key patterns."""
 
 from collections.abc import Iterator
 from itertools import pairwise
@@ -15,7 +15,7 @@ from paxos_twisted.protocol.command import array_of
 from paxos_twisted.statemachine.table import Rows, Table, undo
 
 PART_ROWS = 4
-"""Few, so that parts are cut and joined all the time."""
+"""Tiny shard size, so that splits and merges are frequent."""
 
 keys = st.integers(0, 30)
 
@@ -25,7 +25,7 @@ class Row(msgspec.Struct, array_like=True):
 
 
 class Shot:
-    """A picture being taken, and what it must show."""
+    """A partially consumed view and the rows that it must produce."""
 
     def __init__(self, photograph: Iterator[Rows], shows: dict[int, tuple[int, ...]]) -> None:
         self.photograph = photograph
@@ -34,7 +34,7 @@ class Shot:
 
 
 class PhotographedTable(RuleBasedStateMachine):
-    """Writes of every kind between the steps of several pictures: each picture shows the contents at its `freeze`."""
+    """State machine that interleaves writes with snapshots and checks that the snapshots are isolated."""
 
     @initialize()
     def start(self) -> None:
@@ -43,7 +43,7 @@ class PhotographedTable(RuleBasedStateMachine):
         self.table.notes = []
         self.expected: dict[int, tuple[int, ...]] = {}
         self.before: dict[int, tuple[int, ...]] = {}
-        """When the operation began that is under way."""
+        """Expected rows at the start of the current operation."""
         self.shots: list[Shot] = []
 
     def teardown(self) -> None:
@@ -146,7 +146,7 @@ def test_no_part_grows_long_whatever_keys_are_chosen(stride: int) -> None:
 
 def test_parts_go_with_the_rows_that_were_in_them() -> None:
     table: Table[int, int] = Table("rows", tuple[int, int])
-    for number in range(100_000):  # as in a queue: new ones at its end, the oldest are removed
+    for number in range(100_000):  # Queue pattern: append new keys and delete the oldest.
         table.writable(number)[number] = number
         if number >= 100:
             table.pop(number - 100)

@@ -1,4 +1,4 @@
-"""Who may do what, as every replica decides it."""
+"""Tests for replicated users, permissions and revocation."""
 
 import msgspec
 import pytest
@@ -91,7 +91,7 @@ def test_only_owners_are_told_a_balance(op: BankOp, told: BankResult, is_series:
     command = (
         Series(session_id(1, 5), NO_SLOT, 1, 1, ops) if is_series else Command(session_id(1, 5), NO_SLOT, 1, 1, op)
     )
-    for result in state.apply(state.applied + 1, [command, command]):  # a repetition is told no more
+    for result in state.apply(state.applied + 1, [command, command]):  # The duplicate's result is redacted too.
         assert (ops.results(msgspec.msgpack.decode(result, type=list[Told]))[0] if is_series else result) == told
 
 
@@ -105,7 +105,8 @@ def test_a_right_counts_from_its_slot_on() -> None:
 
 def test_what_was_decided_is_applied_though_the_token_has_ended() -> None:
     state = a_state()
-    assert [change(state, "set", "ann", "all"), change(state, "token", "ann")] == ["done"] * 2  # it ends in 1970
+    # The token expired in 1970.
+    assert [change(state, "set", "ann", "all"), change(state, "token", "ann")] == ["done"] * 2
     assert ask(state, 1) == BankResult(17, 0, "funds")
 
 

@@ -1,8 +1,7 @@
-"""A process that writes records until it is killed, and says on standard output how far it is durable.
+"""A process that writes records until it is killed, printing each durable sequence number.
 
-    python killed_writer.py DIRECTORY
-
-Which record has which number is fixed (`record_of`), so that whoever reads the log later knows what belongs there.
+Usage: `python killed_writer.py DIRECTORY`. The records are deterministic (see `make_record`), so the test can verify
+the log afterward.
 """
 
 import os
@@ -19,16 +18,16 @@ SNAPSHOT_EVERY = 300
 
 
 def record_of(seq: int) -> LogRecord:
-    """Record number `seq`."""
+    """Return the record with sequence number `seq`."""
     if seq % SNAPSHOT_EVERY == 0:
         return Promised(seq)
     return voted(seq * 10, size=20 + 977 * seq % 9000)
 
 
 def write(path: Path) -> None:
-    """Never returns."""
+    """Append records and snapshots to the store at `path` forever."""
     outstanding = Semaphore(16)
-    seqs: dict[int, int] = {}  # write number -> number of its last record
+    seqs: dict[int, int] = {}  # Write number -> sequence number of its last record.
 
     def on_durable(write_no: int) -> None:
         os.write(1, b"%d\n" % seqs[write_no])

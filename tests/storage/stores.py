@@ -1,4 +1,4 @@
-"""What the storage tests share: records, and a store whose callbacks land in queues instead of a reactor."""
+"""Record factories and a reactor-free store harness for the storage tests."""
 
 import sqlite3
 from collections.abc import Callable, Sequence
@@ -30,7 +30,7 @@ from paxos_twisted.storage.sqlite_store import SqliteStore
 
 CLUSTER, NODE = "demo", NodeId(1)
 WAIT_S = 20.0
-"""Longer than any step takes, so that a broken store fails a test instead of hanging it."""
+"""Generous timeout, so that a broken store fails a test instead of hanging it."""
 
 rounds = st.integers(-1, 2**40)
 slots = st.integers(0, 2**40)
@@ -44,26 +44,26 @@ headers = st.builds(Header, st.integers(-1, 2**40), st.integers(0, 500), rounds)
 
 
 def voted(slot: int, count: int = 10, size: int = 30, rnd: int = 3001) -> Voted:
-    """A vote for `count` slots from `slot` on, with recognisable values."""
+    """Return a vote for `count` slots starting at `slot`, with a payload that identifies the slot."""
     return Voted(rnd, slot, count, (b"%d." % slot).ljust(size, b"x"), slot - 1)
 
 
 PIECES = tuple(msgspec.msgpack.encode([(0, number, b"rows %d" % number)]) for number in range(2))
-"""Two pieces of a snapshot, as the replicated state makes them."""
+"""Two well-formed snapshot chunks."""
 
 
 def taken(slot: int, pieces: Sequence[bytes] = PIECES) -> SnapshotTaken:
-    """The record that makes `pieces` the snapshot of `slot`."""
+    """Return the record that commits `chunks` as the snapshot at `slot`."""
     return SnapshotTaken(slot, len(pieces), digest_of(slot, pieces))
 
 
 def snapshot(slot: int, pieces: Sequence[bytes] = PIECES) -> list[Record]:
-    """A whole snapshot, as a node writes it."""
+    """Return all records of a snapshot, in the order in which a node writes them."""
     return [*(SnapshotPiece(slot, index, piece) for index, piece in enumerate(pieces)), taken(slot, pieces)]
 
 
 def sealed(seal: Seal, records: list[LogRecord], first: int = 1) -> dict[int, bytes]:
-    """The rows of consecutive records."""
+    """Encode consecutive records as rows, keyed by sequence number."""
     rows, previous = {}, Header()
     for seq, record in enumerate(records, first):
         rows[seq] = seal.seal(seq, previous, record)
@@ -72,7 +72,7 @@ def sealed(seal: Seal, records: list[LogRecord], first: int = 1) -> dict[int, by
 
 
 class Store:
-    """A real store in a directory, driven without a reactor: callbacks run in the writer thread and fill queues."""
+    """Wrapper for a real store whose callbacks run on the writer thread and fill queues."""
 
     def __init__(self, path: Path, node: NodeId = NODE, **options: Any) -> None:
         self.durable: SimpleQueue[int] = SimpleQueue()
@@ -105,7 +105,7 @@ class Store:
         return self.write_no
 
     def wait(self, write_no: int) -> list[int]:
-        """Wait until `write_no` is durable; return what `on_durable` was called with."""
+        """Wait until `write_no` is durable, and return the write numbers reported meanwhile."""
         seen = []
         while not seen or seen[-1] < write_no:
             seen.append(self.durable.get(timeout=WAIT_S))
@@ -115,7 +115,7 @@ class Store:
         self.wait(self.submit(*records))
 
     def wait_until_tidy(self) -> None:
-        """Wait until everything is deleted that may go. The writer does that when it has nothing else to do."""
+        """Wait until the idle writer has planned all pending deletes."""
         while self.store._planner.has_leftovers:
             sleep(0.001)
 
@@ -130,7 +130,7 @@ class Store:
 
 
 def new_store(path: Path, node: NodeId = NODE, **options: Any) -> Store:
-    """A store in a new data directory, opened."""
+    """Create a data directory and open a store in it."""
     create(path, CLUSTER, node)
     store = Store(path, node, **options)
     store.open()
@@ -138,7 +138,7 @@ def new_store(path: Path, node: NodeId = NODE, **options: Any) -> Store:
 
 
 def recovered_from(path: Path) -> Recovered:
-    """Start a node on `path`, as it is, and stop it again."""
+    """Open and close the store at `path`, and return its recovery result."""
     store = Store(path)
     recovered = store.open()
     store.close()
@@ -146,7 +146,7 @@ def recovered_from(path: Path) -> Recovered:
 
 
 def sqlite_error(text: str, code: int) -> sqlite3.OperationalError:
-    """An error as SQLite reports it."""
+    """Build a SQLite exception with the given error code."""
     error = sqlite3.OperationalError(text)
     error.sqlite_errorcode = code
     return error

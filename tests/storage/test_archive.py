@@ -1,4 +1,4 @@
-"""An archive gives the state after any slot and at any moment, says what is missing, and finds what is damaged."""
+"""Tests for point-in-time recovery from an archive, and for the detection of gaps and corruption."""
 
 import gzip
 import re
@@ -27,14 +27,14 @@ from paxos_twisted.storage.archive import LogFile, Passage, logs_in, newest_log,
 from paxos_twisted.storage.backup import Head, stream
 
 DAY_MS = 1_800_000_000_000
-"""When the archive begins. One command is decided each second, and the node's own clock began just before."""
+"""Wall-clock time at which the node's monotonic clock reads 0. One command is decided per second."""
 
 LAST = "2001-01-01T000035Z"
-"""The newest backup and log of the fixture `folder`."""
+"""Name of the latest backup and log in the `archive_dir` fixture."""
 
 
 class Node:
-    """A bank to which somebody pays 1 a slot, and which tells what it has applied."""
+    """Bank node that deposits 1 per slot and serves its log tail."""
 
     def __init__(self, is_ordered: bool = True, disk: str = "a") -> None:
         self.state = ReplicatedState(APPLICATIONS["bank"].state_machine(), 1000, is_ordered=is_ordered, state_mib=1)
@@ -42,7 +42,7 @@ class Node:
         self.tail = Tail(self.state.applied, one, self.state)
 
     def decide(self, count: int) -> None:
-        """A run of so many commands."""
+        """Decide and apply a run of `count` deposits."""
         first = Slot(self.state.applied + 1)
         op = self.state.application.op_type
         commands = [Command(ClientId(5), Slot(0), slot + 1, 1, op(1, 7, 1)) for slot in range(first, first + count)]
@@ -51,7 +51,7 @@ class Node:
         self.state.apply(first, commands)
 
     def back_up(self, folder: Path) -> LogFile:
-        """A new backup in the archive, and the log that follows it."""
+        """Write a base backup to the archive, and return the writer for its log."""
         state = self.state
         log = self.tail.log
         head = Head(NEWEST, "0.2.0", "local", "multipaxos", "bank", state.applied, 0, state.epoch, log, 1000, 1)
@@ -63,7 +63,7 @@ class Node:
         return made
 
     def write(self, log: LogFile) -> None:
-        """What is new, as `paxosctl archive` does it."""
+        """Append the new runs to `log`, as `paxosctl archive` does."""
         behind = self.tail.behind(log.log, log.slot)
         assert behind is not None
         now_ms = (self.state.applied + 1) * 1000
@@ -72,7 +72,7 @@ class Node:
 
 
 def paid(folder: Path, until: Point | None = None) -> int:
-    """What has been paid in the state that the archive gives."""
+    """Restore the archive up to `until` and return the account's balance."""
     state = Replay(read_archive(folder, until)).state
     op = state.application.op_type
     result = state.read(op(0, 7, 0), 0, int)
@@ -82,7 +82,7 @@ def paid(folder: Path, until: Point | None = None) -> int:
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:
-    """Slots 0 to 9, a backup, 10 to 29 with another backup after 19; then 5 slots are lost, and 35 to 39 are there."""
+    """Create an archive with backups at slots 9, 19 and 34, and logs for slots 10-29 and 35-39."""
     node = Node()
     for _ in range(2):
         node.decide(5)
@@ -184,7 +184,7 @@ def test_a_log_can_go_on_if_its_program_was_ended_during_a_sync(
 ) -> None:
     node = Node()
     log = node.back_up(tmp_path)
-    node.write(log)  # nothing is new: `close` would write that down
+    node.write(log)  # Leaves an empty segment pending for `close`.
     node.decide(2)
     with monkeypatch.context() as patch, pytest.raises(SystemExit):
         patch.setattr("os.fsync", sys.exit)
@@ -197,12 +197,12 @@ def test_a_log_can_go_on_if_its_program_was_ended_during_a_sync(
 
 def test_a_tail_knows_its_own_log_only_and_what_it_has_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     node, other = Node(), Node(is_ordered=False)
-    assert node.tail.log == Node().tail.log  # all nodes have the same one …
+    assert node.tail.log == Node().tail.log  # With a total order, all nodes share a log ID.
     node.decide(4)
     assert node.tail.behind(other.tail.log, Slot(2)) is None
     before = other.tail.log
     other.tail.begin(Slot(7))
-    assert other.tail.log != before  # … where there is one order of all commands
+    assert other.tail.log != before  # Without one, installing a snapshot starts a new log.
     node.state.epoch = 1
     assert node.tail.log != Node().tail.log
     monkeypatch.setattr("paxos_twisted.replica.log_tail.TAIL_BYTES_MAX", 3000)
@@ -256,7 +256,7 @@ def test_nothing_is_applied_behind_an_upgrade_to_an_unknown_format(tmp_path: Pat
 
 def test_only_its_own_files_are_deleted(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     others = {"web.log", "film.unfinished", "a.backup.unfinished", "1.log", "1.backup", "shop.log", "shop.backup"}
-    others.add("2000-01-01T000000Z.backup")  # of the timer
+    others.add("2000-01-01T000000Z.backup")  # Written by the backup timer.
     for name in (*others, "2001-01-02T000000Z.log", "2001-01-02T000000Z.backup.unfinished"):
         (folder / name).touch()
     writer = archive.Archive(Mock(apis=lambda config: {}), Mock(), folder, keep=1)
@@ -293,7 +293,7 @@ def test_a_backup_that_is_being_written_is_not_missing(folder: Path) -> None:
 
 
 def go_on_with(node: Node, folder: Path, elsewhere: Path) -> None:
-    """Let an archive take its next backup from this node."""
+    """Make the archiver take its next base backup from `node`."""
     log = node.back_up(elsewhere)
     whole = gzip.decompress(log.path.with_suffix(".backup").read_bytes())
     writer = archive.Archive(Mock(apis=lambda config: {}, is_json=False), Mock(), folder, None)

@@ -1,4 +1,4 @@
-"""A backup gives back what it was made of, or says that it is damaged."""
+"""Tests for backup round trips and corruption detection."""
 
 import gzip
 from io import BytesIO
@@ -14,7 +14,7 @@ from paxos_twisted.storage.backup import Backup, BackupError, Head, stream
 
 
 def state() -> ReplicatedState:
-    """A small bank."""
+    """Return a bank state with a few dozen accounts."""
     made = ReplicatedState(APPLICATIONS["bank"].state_machine(), 1000)
     op = made.application.op_type
     made.apply(Slot(0), [Command(ClientId(5), Slot(0), seq, 1, op(1, seq, 100)) for seq in range(1, 50)])
@@ -27,7 +27,6 @@ WHOLE = b"".join(stream(HEAD, BANK.photograph()))
 
 
 def read(data: bytes) -> list[bytes]:
-    """Its pieces."""
     return list(Backup(BytesIO(data)))
 
 

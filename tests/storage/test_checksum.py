@@ -1,4 +1,4 @@
-"""Sealed rows: what was written comes back, and anything else is noticed. [rule 51]"""
+"""Tests that checksummed rows round-trip and that corrupt or misplaced rows are detected. [rule 51]"""
 
 import msgspec
 import pytest
@@ -88,7 +88,7 @@ def test_whose_directory_it_is_can_be_read_without_knowing_it() -> None:
 
 
 def test_a_sealed_row_has_these_bytes() -> None:
-    """docs/wire.md shows this row. Another result means another NEWEST."""
+    """The documentation shows this row. Changing its encoding requires a new format version."""
     row = SEAL.seal(2, Header(rnd=1001), voted(0, count=2, size=2, rnd=1001))
     assert row.hex(" ") == ("93 02 93 ff 00 cd 03 e9 96 02 cd 03 e9 00 02 c4 02 30 2e ff " + row[-4:].hex(" "))
     assert msgspec.msgpack.decode(row[:-4]) == [2, [-1, 0, 1001], [2, 1001, 0, 2, b"0.", -1]]

@@ -1,4 +1,4 @@
-"""Bits change in the files of a node: nothing acknowledged is forgotten, and nothing is invented.
+"""Tests that file corruption never silently loses or invents an acknowledged record.
 
 [rules 51 to 53; scenarios 42 to 46, 50, 51]
 """
@@ -25,14 +25,14 @@ from tests.storage.stores import CLUSTER, NODE, Store, new_store, snapshot, vote
 RECORDS: list[LogRecord] = [
     Promised(3001) if number % 5 == 0 else voted(number * 10, size=20 + 211 * number % 6000) for number in range(1, 41)
 ]
-"""Records 1 to 40: small ones, and ones of more than a page."""
+"""Records 1 to 40, ranging from a few bytes to more than a page."""
 
 FRAME_HEADER = 24
 FRAME = FRAME_HEADER + 4096
 
 
 class Image:
-    """A copy of the data directory of a node that was killed: what was committed is in the write-ahead file."""
+    """A copy of a data directory that tests can corrupt."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -47,7 +47,7 @@ class Image:
         (self.path / name).write_bytes(data)
 
     def frames(self) -> list[tuple[int, bool]]:
-        """(where it starts, whether it ends a transaction) of each frame of the current round of the file."""
+        """Return the `(offset, is_commit)` of each WAL frame written since the last checkpoint."""
         wal = (self.path / WAL).read_bytes()
         salts, found = wal[16:24], []
         for start in range(32, len(wal) - FRAME + 1, FRAME):
@@ -57,14 +57,14 @@ class Image:
         return found
 
     def used_pages(self) -> list[int]:
-        """Where the pages of the database start that hold more than the pointer of a free page."""
+        """Return the offsets of the database pages that are not almost entirely zero."""
         database = (self.path / DATABASE).read_bytes()
         return [start for start in range(0, len(database), 4096) if database.count(0, start, start + 4096) < 4080]
 
 
 @pytest.fixture(scope="module")
 def killed(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The directory of a node that was killed after 40 acknowledged records and a snapshot."""
+    """Return the directory of a node killed after 40 records and a snapshot, all still in the WAL."""
     base = tmp_path_factory.mktemp("killed")
     store = new_store(base / "data")
     for record in RECORDS[:20]:
@@ -79,7 +79,7 @@ def killed(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def stopped(killed: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The same after a clean stop: everything is in the database file."""
+    """Return a copy of `killed_dir` after a clean shutdown has checkpointed the WAL."""
     path = tmp_path_factory.mktemp("stopped") / "data"
     shutil.copytree(killed, path)
     store = Store(path)
@@ -102,7 +102,7 @@ def copied(path: Path) -> Iterator[Image]:
 
 
 def transactions(frames: list[tuple[int, bool]]) -> list[list[int]]:
-    """The starts of the frames, by transaction."""
+    """Group frame offsets by transaction."""
     found: list[list[int]] = [[]]
     for start, is_commit in frames:
         found[-1].append(start)
@@ -122,10 +122,10 @@ def test_a_killed_node_finds_everything(image: Image) -> None:
 @pytest.mark.parametrize("number", [0, 1, 20, 40])
 @pytest.mark.parametrize("place", [4, 8, 16, 20, FRAME_HEADER, FRAME_HEADER + 2000], ids=str)
 def test_rot_in_the_write_ahead_file_ends_the_log_there(image: Image, number: int, place: int) -> None:
-    """SQLite takes it for a torn write. What is left is whole, and shorter: peers remember that there was more."""
+    """SQLite treats it as a torn write. The log is consistent but shorter, which peers detect."""
     image.flip(WAL, (transactions(image.frames())[number][0] + place) * 8)
     recovered = image.examine()
-    left = min(number, 20) + max(number - 21, 0)  # transaction 20 is that of the snapshot
+    left = min(number, 20) + max(number - 21, 0)  # Transaction 20 holds the snapshot.
     assert recovered.records == RECORDS[:left]
     assert (recovered.last_seq, recovered.findings) == (left, [])
 
@@ -161,7 +161,7 @@ def test_two_rotten_neighbours_are_a_lost_disk(stopped: Path, tmp_path: Path) ->
 
 
 def check_is_safe(image: Image) -> str:
-    """A start-up either refuses, or knows each record, or knows which one it has lost."""
+    """Assert that recovery either fails or accounts for every record as read or lost."""
     try:
         recovered = image.examine()
     except StorageCorrupt:
@@ -187,9 +187,9 @@ def check_is_safe(image: Image) -> str:
 
 
 def test_a_schema_that_is_no_text_any_more(stopped: Path) -> None:
-    """SQLite quotes it in its complaint, which then is no text either."""
+    """SQLite quotes the schema in its error message, which then cannot be decoded either."""
     with copied(stopped) as image:
-        image.flip(DATABASE, 4096 * 8 - 1)  # the first page ends with how the first table was made
+        image.flip(DATABASE, 4096 * 8 - 1)  # The first page ends with the first CREATE TABLE statement.
         with pytest.raises(StorageCorrupt, match=r"node\.db is damaged"):
             image.examine()
 
@@ -198,7 +198,7 @@ def test_a_schema_that_is_no_text_any_more(stopped: Path) -> None:
 @given(data=st.data())
 def test_one_bit_anywhere_in_the_database(stopped: Path, data: st.DataObject) -> None:
     with copied(stopped) as image:
-        # Most of the file is free space, for a fast start.
+        # Most of the file is free pages left by WAL preallocation.
         image.flip(
             DATABASE, data.draw(st.sampled_from(image.used_pages())) * 8 + data.draw(st.integers(0, 4096 * 8 - 1))
         )
@@ -219,7 +219,7 @@ def test_one_bit_anywhere_in_the_write_ahead_file(killed: Path, data: st.DataObj
 @settings(max_examples=30)
 @given(data=st.data())
 def test_one_lost_page_write(stopped: Path, data: st.DataObject) -> None:
-    """A page of the database that never reached the disk, although the disk said so: zeros, or another page."""
+    """A lost or misdirected write leaves a page with zeros or with another page's contents."""
     with copied(stopped) as image:
         database = bytearray((image.path / DATABASE).read_bytes())
         pages = len(database) // 4096

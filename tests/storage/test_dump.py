@@ -1,4 +1,4 @@
-"""What a person sees who looks into a data directory."""
+"""Tests for the data directory dump tool."""
 
 import shutil
 import sqlite3
@@ -16,7 +16,7 @@ from tests.storage.stores import CLUSTER, NODE, Store, new_store, snapshot, vote
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
-    """The directory of a node that was killed."""
+    """Return the data directory of a killed node."""
     store = new_store(tmp_path / "live")
     store.write(Promised(3001), voted(0), Chosen(10, 1, b"x"), Reached(10))
     store.write(Standing(is_member=True, peers=(PeerSeen(NodeId(2), 3, "5eed", 7),)))
@@ -27,7 +27,7 @@ def directory(tmp_path: Path) -> Path:
 
 
 def rot(directory: Path, *seqs: int) -> None:
-    """One byte of these rows changes."""
+    """Flip one bit in each of the given rows."""
     connection = sqlite3.connect(directory / DATABASE)
     for seq in seqs:
         (row,) = connection.execute("SELECT row FROM log WHERE seq = ?", (seq,)).fetchone()

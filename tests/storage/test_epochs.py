@@ -1,4 +1,4 @@
-"""A data directory goes from one epoch to the next all at once."""
+"""Tests that a data directory switches epochs atomically."""
 
 import shutil
 import sqlite3
@@ -30,7 +30,7 @@ SEATS = (Seat(TWO, "db2:7101", "", "x"),)
 
 
 def opened(path: Path) -> SqliteStore:
-    """A store whose callbacks nobody needs."""
+    """Return an unopened store with no-op callbacks."""
     return SqliteStore(
         path,
         "demo",
@@ -43,7 +43,7 @@ def opened(path: Path) -> SqliteStore:
 
 
 def with_a_vote(path: Path) -> str:
-    """A data directory whose log has a record. Returns its identity."""
+    """Create a data directory that contains one promise, and return its storage ID."""
     identity = create(path, "demo", TWO)
     store = opened(path)
     store.open()
@@ -88,7 +88,7 @@ def test_a_crash_on_the_way_leaves_the_old_epoch(tmp_path: Path, monkeypatch: py
 def test_a_crash_at_the_last_moment_loses_nothing_of_the_write_ahead_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A store that is closed on a full disk leaves that file, as a killed one does."""
+    """A store leaves its WAL behind if it is killed, or closed on a full disk."""
     store = new_store(tmp_path / "live")
     store.write(Promised(5))
     shutil.copytree(tmp_path / "live", tmp_path / "data")
@@ -100,7 +100,7 @@ def test_a_crash_at_the_last_moment_loses_nothing_of_the_write_ahead_file(
 
 
 def test_a_copy_of_a_new_data_directory_is_one_in_its_first_epoch(tmp_path: Path) -> None:
-    """It was made while the node was a learner. The original may have voted since."""
+    """The copy was made while the node was a learner, and the original may have voted since."""
     seats = (Seat(TWO, "db2:7101", "", create(tmp_path / "data", "demo", TWO)),)
     shutil.copytree(tmp_path / "data", tmp_path / "copy")
     for path, is_member in (tmp_path / "data", True), (tmp_path / "copy", False):
@@ -120,7 +120,7 @@ def test_a_bridge_ends_the_log_and_keeps_the_snapshot(tmp_path: Path) -> None:
     store = new_store(tmp_path)
     store.write(voted(0), *snapshot(9), voted(10))
     store.write(voted(20), BRIDGE)
-    store.write(*snapshot(15), Promised(3))  # below the beginning of the epoch: it is not kept
+    store.write(*snapshot(15), Promised(3))  # The snapshot predates the epoch, so it is discarded.
     store.close()
     found = recovered_from(tmp_path)
     assert (found.records, found.findings, found.standing) == ([Promised(3)], [], BRIDGE.standing)
@@ -158,7 +158,7 @@ def test_the_old_log_is_deleted_after_the_step_and_never_counts_again(
     store.close()
     with closing(sqlite3.connect(tmp_path / directory.DATABASE)) as connection:
         assert connection.execute("SELECT count(*) FROM log").fetchone() == (0 if is_tidy else 1000,)
-    for _ in range(2):  # the first start deletes, too
+    for _ in range(2):  # The first recovery also deletes rows.
         found = recovered_from(tmp_path)
         assert (found.records, found.findings, found.newest, found.last_seq) == ([], [], taken(19), 1000)
 
@@ -179,7 +179,7 @@ def test_a_node_starts_on_a_full_disk_that_still_has_the_old_log(tmp_path: Path)
 
 
 def test_what_a_learner_has_written_counts_only_with_its_bridge(tmp_path: Path) -> None:
-    """Otherwise it could found a cluster with other new nodes, and begin with another state than they."""
+    """Otherwise, it could bootstrap a cluster with other new nodes and start from a different state."""
     *pieces, whole = snapshot(9)
     store = new_store(tmp_path / "live")
     store.write(*pieces)

@@ -1,4 +1,4 @@
-"""kill -9 in the middle of commits, again and again: every acknowledged record is there afterwards. [DUR]"""
+"""Durability test that repeatedly kills a writer in the middle of its commits."""
 
 import os
 import signal
@@ -30,7 +30,7 @@ def test_every_acknowledged_record_survives_kill_9(tmp_path: Path) -> None:
                     break
         finally:
             os.kill(process.pid, signal.SIGKILL)
-            for line in process.stdout.read().split():  # what it said before the signal arrived
+            for line in process.stdout.read().split():  # Output written before the signal arrived.
                 acknowledged = int(line)
             process.stdout.close()
             assert process.wait() == -signal.SIGKILL

@@ -1,4 +1,4 @@
-"""What a start-up makes of a disk: cut, healed later, or refused. [rules 49 to 53]"""
+"""Tests for recovery from torn writes, repairable losses and fatal corruption. [rules 49 to 53]"""
 
 from collections.abc import Callable
 
@@ -27,7 +27,7 @@ RECORDS: list[LogRecord] = [
 
 
 class Disk:
-    """A disk image that faults can be put into."""
+    """In-memory store contents with fault injection."""
 
     def __init__(self, records: list[LogRecord] = RECORDS, first: int = 1) -> None:
         self.rows = sealed(SEAL, records, first)
@@ -269,7 +269,7 @@ def test_a_corrupt_snapshot_is_fetched_from_a_peer(fault: Callable[[Disk], None]
 def test_no_acknowledged_record_is_ever_forgotten(
     records: list[LogRecord], torn: list[LogRecord], missing: set[int], rotten: set[int], truncated: int
 ) -> None:
-    """Each record is read back, or its header is in `lost`, or the node does not start. Nothing else is read."""
+    """Each record is recovered or reported as lost, or recovery fails. No other record appears."""
     disk = Disk(records)
     truncated = min(truncated, len(records))
     disk.last = Last(len(records), records[-1].header if records else Header(), len(records) - truncated)

@@ -1,4 +1,4 @@
-"""The store on a real disk: order, group commit, a full or failing disk, truncation, whose directory it is."""
+"""Tests for the SQLite store on a real disk: group commit, disk faults, compaction and ownership."""
 
 import shutil
 import sqlite3
@@ -52,12 +52,11 @@ from tests.storage.stores import (
 )
 
 BEGINNINGS = ("BEGIN", "INSERT INTO log")
-"""Statements with which a transaction begins: one row alone is a transaction of one statement."""
+"""Statements that start a transaction. A single-row insert runs in autocommit mode."""
 
 
 class Faults:
-    """Makes connections that do something at the beginning of each transaction (or at another statement): wait, fail,
-    or run out of pages."""
+    """Factory for connections that block, fail or run out of pages at selected statements."""
 
     def __init__(self) -> None:
         self.gate = Event()
@@ -65,7 +64,7 @@ class Faults:
         self.arrived = Event()
         self.errors: list[BaseException] = []
         self.free_pages: int | None = None
-        """Real SQLITE_FULL: the database may only grow by this many pages."""
+        """Number of pages by which the database may grow before SQLite reports SQLITE_FULL, or None for no limit."""
         self.attempts = 0
         self.on: str | tuple[str, ...] = BEGINNINGS
         faults = self
@@ -139,7 +138,7 @@ def test_a_close_writes_what_was_submitted(tmp_path: Path) -> None:
     assert closed.wait(WAIT_S)
     assert store.store.join(WAIT_S)
     assert recovered_from(tmp_path).last_seq == 50
-    store.submit(voted(500))  # nothing happens
+    store.submit(voted(500))  # Ignored after close.
     assert recovered_from(tmp_path).last_seq == 50
     assert sorted(entry.name for entry in tmp_path.iterdir()) == ["ballast", "lock", "node.db"]
 
@@ -194,7 +193,7 @@ TERMS = {"engine": "multipaxos", "nodes": "1, 2, 3"}
 @pytest.mark.parametrize("is_old", [False, True], ids=["new", "made before settings were noted down"])
 def test_a_log_is_used_only_with_the_settings_it_was_written_with(tmp_path: Path, is_old: bool) -> None:
     new_store(tmp_path, **({} if is_old else {"terms": {**TERMS, "nodes": "1, 2, 7"}})).close()
-    for _ in range(2):  # the nodes are free until the founders are noted down
+    for _ in range(2):  # The node list may change until the initial members are stored.
         store = Store(tmp_path, terms=TERMS)
         store.open()
         store.write(Standing(founders=tuple((NodeId(node), "a") for node in (1, 2, 3))))
@@ -226,7 +225,7 @@ def test_two_processes_never_use_one_directory(tmp_path: Path) -> None:
     recovered_from(tmp_path)
 
 
-# A full disk. [rule 54]
+# Full disk [rule 54]
 
 NO_SPACE = """
 import resource, sys
@@ -252,13 +251,13 @@ def test_sqlite_out_of_pages_keeps_everything_and_resumes(tmp_path: Path) -> Non
     store = new_store(tmp_path, connection=faults.connection)
     store.write(voted(0))
     faults.free_pages = 0
-    big = [voted(slot, size=5000) for slot in range(10, 20_000, 10)]  # more than the free pages inside the file
+    big = [voted(slot, size=5000) for slot in range(10, 20_000, 10)]  # Exceeds the free pages in the file.
     for record in big:
         store.submit(record)
     assert store.full.get(timeout=WAIT_S) is True
     assert store.store.is_full
     before = faults.attempts
-    while faults.attempts < before + 3:  # it tries again by itself
+    while faults.attempts < before + 3:  # The store retries automatically.
         faults.arrived.clear()
         assert faults.arrived.wait(WAIT_S)
     store.submit(voted(20_000))
@@ -289,7 +288,7 @@ def test_too_little_free_space_counts_as_full_before_anything_is_written(tmp_pat
     store.submit(voted(10))
     assert store.full.get(timeout=WAIT_S) is True
     assert store.durable.empty()
-    assert store.read_piece(5, 0) is None  # peers are still answered
+    assert store.read_piece(5, 0) is None  # Chunk reads are still served.
     free[0] = 1000
     store.wait(2)
     assert store.full.get(timeout=WAIT_S) is False
@@ -299,7 +298,7 @@ def test_too_little_free_space_counts_as_full_before_anything_is_written(tmp_pat
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """A file system of its own, a little larger than what a node wants to be free."""
+    """Mount a file system that is slightly larger than the node's free space reserve."""
     mount = ["mount", "-t", "tmpfs", "-o", f"size={DISK_RESERVE_BYTES + 32 * 2**20}", "tmpfs", str(tmp_path)]
     if subprocess.run(mount, capture_output=True, check=False).returncode:
         pytest.skip("no file system can be mounted here")
@@ -315,7 +314,7 @@ def fill(disk: Path) -> None:
 
 @pytest.mark.requires("mount", root=True)
 def test_the_log_goes_on_when_another_program_takes_all_space_again_and_again(small_disk: Path) -> None:
-    """Also after a clean stop, which deletes the write-ahead file; and with nothing in the file `lock`."""
+    """This includes starting without a WAL, after a clean shutdown, and with an empty lock file."""
     data = small_disk / "data"
     store = new_store(data)
     store.write(Standing(epoch=1))
@@ -339,7 +338,7 @@ def test_the_log_goes_on_when_another_program_takes_all_space_again_and_again(sm
 
 
 def too_large(disk: Path) -> FirstState:
-    """SQLite has room for it in the write-ahead file. It says nothing when it closes, and cannot copy it from there."""
+    """Return a state that fits in the WAL but cannot be checkpointed, which closing does not report."""
     pieces = [msgspec.msgpack.encode([(0, 1, bytes(2**20))])] * (free_bytes_at(disk) * 2 // 3 // 2**20)
     return FirstState(taken(7, pieces), pieces)
 
@@ -369,7 +368,7 @@ def test_half_a_log_never_replaces_the_old_one(small_disk: Path, monkeypatch: py
 
 
 def test_an_idle_store_notices_that_there_is_room_again(tmp_path: Path) -> None:
-    """With little room writes are refused before they come here, so no write would ever find out."""
+    """With low space, writes are rejected upstream, so no commit would trigger a new measurement."""
     free = [10_000]
     looks: SimpleQueue[int] = SimpleQueue()
 
@@ -391,7 +390,7 @@ def test_free_space_is_not_looked_at_for_each_commit(tmp_path: Path) -> None:
     store = new_store(tmp_path, free_bytes=lambda path: looks.append(path) or 10**9, space_check_s=3600.0)
     for slot in range(0, 100, 10):
         store.write(voted(slot))
-    assert len(looks) == 2  # at the start, and before the first commit
+    assert len(looks) == 2  # Once at startup and once before the first commit.
     store.close()
 
 
@@ -407,7 +406,7 @@ def test_a_store_that_is_closed_while_the_disk_is_full_ends(tmp_path: Path) -> N
     assert recovered_from(tmp_path).records == [voted(0)]
 
 
-# A failing disk. [rule 50]
+# Disk failures [rule 50]
 
 
 @pytest.mark.parametrize(
@@ -441,7 +440,7 @@ def test_a_failure_is_final(tmp_path: Path, on: str | tuple[str, ...], records: 
 
 
 def test_a_failed_checkpoint_stops_the_node_too(tmp_path: Path) -> None:
-    """SQLite's own checkpoints would keep such an error to themselves."""
+    """SQLite's automatic checkpoints would hide this error."""
     faults = Faults()
     store = new_store(tmp_path, connection=faults.connection)
     faults.on = "PRAGMA wal_checkpoint"
@@ -453,7 +452,7 @@ def test_a_failed_checkpoint_stops_the_node_too(tmp_path: Path) -> None:
 
 
 def test_nodes_that_write_the_same_copy_their_write_ahead_files_at_different_times(tmp_path: Path) -> None:
-    """Each commit waits for that, and a majority of them for a client's answer."""
+    """A checkpoint stalls commits, so a majority must not run one at the same time."""
     written = []
     for node in (1, 2, 3):
         (tmp_path / str(node)).mkdir()
@@ -463,7 +462,7 @@ def test_nodes_that_write_the_same_copy_their_write_ahead_files_at_different_tim
         slot = 0
         while not faults.attempts:
             store.write(voted(slot, count=1, size=100_000))
-            store.write(Promised(slot))  # behind the checkpoint, if there was one
+            store.write(Promised(slot))  # Waits for any checkpoint to finish.
             slot += 1
         written.append(slot)
         store.close()
@@ -477,11 +476,11 @@ def test_an_assertion_in_the_thread_stops_the_node(tmp_path: Path) -> None:
     assert store.store.join(WAIT_S)
 
 
-# Bounds.
+# Limits
 
 
 def test_more_than_the_bound_is_not_taken(tmp_path: Path) -> None:
-    store = Store(tmp_path)  # not started: nothing leaves the queue
+    store = Store(tmp_path)  # Not started, so the queue never drains.
     half = SnapshotPiece(5, 0, bytes(LIMITS.writes_queued_bytes // 2))
     store.submit(half)
     with pytest.raises(StoreOverflow):
@@ -554,18 +553,18 @@ def test_old_rows_go_without_further_load(tmp_path: Path) -> None:
     store.submit(*snapshot(99_999))
     store.submit(Promised(3001), Truncated(99_999))
     store.wait(store.write_no)
-    written = store.store.metrics.commits  # one or several, as the thread happened to be woken
+    written = store.store.metrics.commits  # The count depends on thread scheduling.
     for _ in range(10_000):
         if store.store.metrics.commits > written + 10_000 // LIMITS.truncate_rows:
             break
-        store.read_piece(99_999, 0)  # once around the thread's loop
+        store.read_piece(99_999, 0)  # Forces one iteration of the writer's loop.
     store.close()
     recovered = recovered_from(tmp_path)
     assert recovered.records[-1] == Promised(3001)
     assert len(recovered.records) <= LIMITS.truncate_rows + 1
 
 
-# Snapshots.
+# Snapshots
 
 
 def test_pieces_of_the_durable_snapshot_are_read(tmp_path: Path) -> None:
@@ -605,12 +604,12 @@ def test_a_rotten_piece_is_not_sent(tmp_path: Path) -> None:
     assert store.read_piece(5, 0) == PIECES[0]
     assert store.read_piece(5, 1) is None
     assert store.store.metrics.rotten_pieces == 1
-    store.write(*snapshot(5))  # a peer has sent it
+    store.write(*snapshot(5))  # Simulate a replacement from a peer.
     store.close()
     assert recovered_from(tmp_path).findings == []
 
 
-# Metrics.
+# Metrics
 
 
 def test_commit_times_fall_into_their_buckets() -> None:
@@ -634,9 +633,9 @@ def test_the_file_sizes_are_known(tmp_path: Path) -> None:
     store = new_store(tmp_path, space_check_s=0.0)
     store.write(voted(0))
     metrics = store.store.metrics
-    assert metrics.wal_bytes >= 1000 * 4096  # grown at the start
+    assert metrics.wal_bytes >= 1000 * 4096  # Preallocated at startup.
     assert metrics.size_bytes > 0
-    store.close()  # a write is counted after those who wait for it are told
+    store.close()  # Metrics are updated only after `on_durable`.
     assert (metrics.rows_written, metrics.commits) == (1, 1)
     assert metrics.bytes_written > 30
 

@@ -1,4 +1,4 @@
-"""What one transaction contains: numbers, seals, snapshots, and which deletions."""
+"""Tests for the planning of rows, snapshots and deletions in a transaction."""
 
 import pytest
 
@@ -67,7 +67,7 @@ def test_what_is_written_with_a_truncation_stays() -> None:
     plan(a_planner, voted(0), Promised(4002), voted(10))
     plan(a_planner, *snapshot(9))
     transaction = plan(a_planner, Promised(4002), Truncated(9))
-    assert transaction.delete_rows == 0  # row 3 speaks of slots above, and they are one block
+    assert transaction.delete_rows == 0  # Row 3 refers to later slots, and all rows are in one block.
     plan(a_planner, *snapshot(19))
     transaction = plan(a_planner, Promised(4002), Truncated(19))
     assert transaction.delete_rows == 4
@@ -77,7 +77,7 @@ def test_what_is_written_with_a_truncation_stays() -> None:
 def test_a_newer_snapshot_replaces_the_old_one_in_portions() -> None:
     a_planner = planner()
     plan(a_planner, *snapshot(5))
-    plan(a_planner, SnapshotPiece(7, 0, PIECES[0]))  # given up
+    plan(a_planner, SnapshotPiece(7, 0, PIECES[0]))  # This snapshot is never completed.
     deleted = plan(a_planner, *snapshot(9)).delete_pieces
     while a_planner.has_leftovers:
         deleted += a_planner.plan([]).delete_pieces

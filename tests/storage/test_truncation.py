@@ -1,4 +1,4 @@
-"""Which rows a truncation lets go: never one that speaks of a slot above, never one written with the order."""
+"""Tests that compaction never deletes rows for later slots or rows written with the truncation."""
 
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,4 +1,4 @@
-"""A name may mean several machines' addresses, of both families, or none: everybody who dials one does the same."""
+"""Tests for name resolution and connections to hosts with several addresses."""
 
 import socket
 from collections.abc import Callable, Iterator
@@ -26,7 +26,7 @@ NO_ANSWER_S = 10.0
 
 
 class Connecting:
-    """An attempt that the test decides on."""
+    """A connection attempt whose outcome is controlled by the test."""
 
     def __init__(self, host: str, factory: Any) -> None:
         self.host, self.factory = host, factory
@@ -41,7 +41,7 @@ class Connecting:
 
 
 class Dialled:
-    """A dial of NAME, and what came of it."""
+    """A `HostnameConnector` with a fake resolver, and a factory that records the outcome."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.clock: Any = Clock()
@@ -138,12 +138,12 @@ def test_spellings_of_one_address_are_one_place() -> None:
     assert Address("0::0", 1).is_wildcard
 
 
-# On sockets
+# Real sockets
 
 
 @pytest.fixture
 def names(monkeypatch: pytest.MonkeyPatch) -> dict[str, list[str]]:
-    """What names mean in this test."""
+    """Replace DNS with a mutable table."""
     known: dict[str, list[str]] = {"db_1.example": ["::1", "127.0.0.1"]}
 
     def getaddrinfo(host: str, port: int | None, *_: int, **__: int) -> list[Any]:
@@ -167,7 +167,7 @@ def test_a_listener_of_either_family_is_found_by_its_name(
     sockets = Sockets(reactor)  # type: ignore[arg-type]
     port = sockets.listen(Address(host, 0), Factory.forProtocol(Protocol))
     where = Address("db_1.example", port.getHost().port)
-    connect(where, 5).close()  # as paxosctl does
+    connect(where, 5).close()  # Used by paxosctl.
     made: list[Protocol] = []
 
     class Peer(ClientFactory[Protocol]):
@@ -175,8 +175,9 @@ def test_a_listener_of_either_family_is_found_by_its_name(
             made.append(Protocol())
             return made[-1]
 
-    sockets.connect(where, Peer())  # as nodes do
-    TcpEndpoint(reactor, where).connect(Factory.forProtocol(Protocol)).addCallback(made.append)  # as clients do
+    sockets.connect(where, Peer())  # Used by nodes.
+    # Used by clients.
+    TcpEndpoint(reactor, where).connect(Factory.forProtocol(Protocol)).addCallback(made.append)
     pump(lambda: len(made) == 2 and all(protocol.transport for protocol in made))
     for protocol in made:
         protocol.transport.abortConnection()  # type: ignore[union-attr]

@@ -1,4 +1,4 @@
-"""TLS below our protocols: who gets to hear something, and what is said to the others."""
+"""Tests for the TLS layer, its resource limits, and certificate loading."""
 
 import datetime as dt
 import os
@@ -38,7 +38,7 @@ SECRET = b"for a node of this cluster"
 
 
 class End(Protocol):
-    """One side. It says something as soon as it can."""
+    """A protocol that optionally writes on connect, and records its input and close reason."""
 
     def __init__(self, words: bytes = b"") -> None:
         self.words = words
@@ -59,7 +59,7 @@ class End(Protocol):
 
 
 class Wire:
-    """The transport of one side: what it writes waits for `Talk` to bring it over."""
+    """A transport that buffers writes until `Loopback` delivers them."""
 
     def __init__(self) -> None:
         self.waiting = b""
@@ -83,7 +83,7 @@ class Wire:
 
 
 class Talk:
-    """A connection between two protocols, on which somebody listens."""
+    """An in-memory connection between two protocols that records the bytes on the wire."""
 
     def __init__(self, dial: Factory[Any], port: Factory[Any]) -> None:
         self.ends = [dial.buildProtocol(None), port.buildProtocol(None)]
@@ -93,7 +93,7 @@ class Talk:
         self.go_on()
 
     def go_on(self) -> None:
-        """Bring over what was written, until nothing more comes of it."""
+        """Deliver data in both directions until none is pending."""
         while any(wire.waiting for wire in self.wires):
             for wire, other in zip(self.wires, reversed(self.ends), strict=True):
                 data, wire.waiting = wire.waiting, b""
@@ -362,7 +362,7 @@ def test_records_that_come_one_by_one_are_counted_too(certs: Path) -> None:
 
 
 def test_the_buffers_of_tls_stay_small(certs: Path) -> None:
-    """They never shrink, and no budget knows of them."""
+    """Check the BIOs, which never shrink and are not covered by the memory budget."""
     _, server, connection = talk(certs / "ann.crt", certs / "node-1.crt")
     dialled, accepted = connection.ends
     outgoing, incoming = dialled._outgoing, accepted._incoming
@@ -380,7 +380,7 @@ def test_the_buffers_of_tls_stay_small(certs: Path) -> None:
     assert max(held) < 2 * RECORD_BYTES
 
 
-# Identities in files.
+# Certificate files
 
 
 def test_new_certificates_are_used_without_a_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -527,7 +527,6 @@ def test_only_what_is_missing_or_old_is_made(tmp_path: Path, monkeypatch: pytest
 
 
 def test_no_encrypted_connection_holds_itself(certs: Path) -> None:
-    """Garbage collection is rare in a node."""
     client, _, connection = talk(certs / "ann.crt", certs / "node-1.crt")
     connection.ends[0].connectionLost(Failure(ConnectionDone()))
     assert client.lost == "closed"

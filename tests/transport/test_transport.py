@@ -1,4 +1,4 @@
-"""The network shell on real loopback sockets, with both kinds of transport: they must not differ but in speed."""
+"""Tests for the eager-write transports, the batch poller and the network layer on loopback sockets."""
 
 import errno
 import random
@@ -53,7 +53,7 @@ HOST = "127.0.0.1"
 
 
 class Recorder(Protocol):
-    """Keeps what comes, and can write."""
+    """A protocol that records its input and disconnection."""
 
     def __init__(self) -> None:
         self.data = b""
@@ -70,7 +70,7 @@ class Recorder(Protocol):
 
 
 class Pair:
-    """A connection between a protocol of ours, listening, and a plain blocking socket."""
+    """A server-side protocol connected to a plain client socket."""
 
     def __init__(self, reactor: EPollReactor, pump: Pump) -> None:
         self.ours = Recorder()
@@ -95,7 +95,7 @@ def pair(reactor: EPollReactor, pump: Pump) -> Iterator[Pair]:
 
 
 def read(sock: socket.socket, size: int, pump: Pump) -> bytes:
-    """Read exactly so many bytes while the reactor turns."""
+    """Pump the reactor until at least `size` bytes have been read or the connection closes."""
     sock.setblocking(False)
     parts: list[bytes] = []
 
@@ -179,12 +179,12 @@ def test_a_reset_ends_the_connection_while_nothing_is_written(pair: Pair, pump: 
     pump(lambda: pair.ours.is_lost)
 
 
-# What a node reads is one event of the reactor (`paxos_twisted.server.batch_poller`).
+# Batch poller
 
 
 @pytest.fixture
 def several(reactor: EPollReactor, pump: Pump) -> Iterator[tuple[list[Recorder], list[socket.socket]]]:
-    """Three connections of one port, from both sides."""
+    """Provide the server protocols and client sockets of three connections to one port."""
     ours: list[Recorder] = []
     factory = Factory.forProtocol(lambda: ours.append(Recorder()) or ours[-1])  # type: ignore[func-returns-value]
     factory.noisy = False
@@ -250,7 +250,7 @@ def test_calls_of_a_thread_come_in_their_order_and_end_the_turn(reactor: EPollRe
     calls = Calls(gathered(reactor, turn))
 
     def ask() -> None:
-        calls.soon(lambda: 1 / 0)  # is logged
+        calls.soon(lambda: 1 / 0)  # Logged without affecting later calls.
         for number in range(3):
             calls.soon(notes.append, number)
         calls.soon(turn.soon)
@@ -264,7 +264,7 @@ def test_calls_of_a_thread_come_in_their_order_and_end_the_turn(reactor: EPollRe
 
 
 def test_who_asks_for_another_turn_has_it_after_another_look_at_what_came(reactor: EPollReactor, pump: Pump) -> None:
-    """The driver does, to gather the requests of clients that were answered together."""
+    """Check the ordering that the driver relies on to batch requests from clients it has just replied to."""
     turn = Turn(reactor)
     notes: list[object] = []
     calls = Calls(gathered(reactor, turn))
@@ -290,7 +290,7 @@ def test_events_without_end_leave_the_reactor_its_turn(reactor: EPollReactor, pu
 
     def again() -> None:
         calls.soon(turn.soon)
-        if turn.turns > 1 and not timers:  # they are under way
+        if turn.turns > 1 and not timers:  # Wait until the event stream is running.
             timers.append(reactor.callLater(0.01, lambda: told.append(turn.turns)))
 
     turn.after = again
@@ -326,7 +326,7 @@ def test_a_flood_of_connections_is_taken_a_few_a_turn(reactor: EPollReactor, pum
 
 
 class Producer:
-    """A push producer that notes."""
+    """A push producer that records its callbacks."""
 
     def __init__(self) -> None:
         self.notes: list[str] = []
@@ -384,11 +384,11 @@ def test_a_refused_connection_is_told(reactor: EPollReactor, pump: Pump) -> None
     assert failures == [errno.ECONNREFUSED]
 
 
-# The shell
+# Network layer
 
 
 class Node:
-    """The network shell of a node on real sockets, with a driver that records."""
+    """A node's network layer on real sockets, with a fake driver."""
 
     def __init__(self, reactor: EPollReactor, node: NodeId = ME) -> None:
         self.reactor = reactor
@@ -409,7 +409,7 @@ class Node:
         self.turn.before = self.turn.after = self.clients.take_in
 
     def start(self, peer: NodeId, port: int) -> None:
-        """Listen, and dial one peer."""
+        """Start listening, and dial one peer."""
         self.links = PeerLinks(
             local=local_node(node=self.node), addresses={peer: Address(HOST, port)},
             message_type=MESSAGES, sockets=self.sockets, connections=self.connections,
@@ -426,7 +426,7 @@ class Node:
         self.number = self.port.getHost().port
 
     def crash(self) -> None:
-        """All sockets close, as those of a killed process."""
+        """Close all sockets abruptly, as if the process had been killed."""
         assert self.port is not None
         self.port.stopListening()
         for link in self.links.links.values():
@@ -506,7 +506,7 @@ _message = msgspec.msgpack.Decoder(ClientWelcome | Answer | ProtocolError)
 
 
 class Client:
-    """A blocking client."""
+    """A minimal client on a plain socket."""
 
     def __init__(self, node: Node, pump: Pump, client: int = 7) -> None:
         self.pump = pump
@@ -517,7 +517,7 @@ class Client:
         assert isinstance(self.receive(1)[0], ClientWelcome)
 
     def receive(self, count: int) -> list[Any]:
-        """Wait for so many further frames."""
+        """Wait for the next `count` frames."""
         self.sock.setblocking(False)
 
         def is_done() -> bool:
@@ -551,7 +551,7 @@ def test_last_words_reach_a_client_that_goes_on_sending(two_nodes: tuple[Node, N
     client.sock.sendall(frame(b"\xc0"))
     pump(lambda: one.connections.rejected)
     client.sock.setblocking(True)
-    client.sock.sendall(frame(request(1)) * 1000)  # a close with this unread would be a reset
+    client.sock.sendall(frame(request(1)) * 1000)  # Closing with this data unread would send a reset.
     (reply,) = client.receive(1)
     assert isinstance(reply, ProtocolError)
     client.sock.close()

@@ -1,4 +1,4 @@
-"""The bidder's screen: an integer is a bid, anything else asks for the result; the bottom line counts down."""
+"""The interactive auction screen, with live bids and a countdown in the toolbar."""
 
 import json
 import re
@@ -26,7 +26,7 @@ _INTEGER = re.compile(r"[+-]?\d[\d_']*")
 
 
 class AuctionScreen:
-    """One bidder in one auction. Through a pipe: each line is a bid or a question, and each answer is printed."""
+    """Manual mode for one bidder. An integer places a bid, and other input queries the status."""
 
     def __init__(
         self, side: AuctionSide, pool: Pool, terminal: Terminal, out: Console, err: Console, *, is_json: bool = False
@@ -40,12 +40,12 @@ class AuctionScreen:
         self._is_json = is_json
         self._breaks = Breaks(self._tell, is_brief=terminal.is_interactive)
         self._feed: Feed | None = None
-        self._bids: set[int] = set()  # what we have offered in this auction: the answer tells what became of it
+        self._bids: set[int] = set()  # Amounts bid here, whose events would duplicate the replies.
         self._watch: Countdown = Countdown(monotonic)
         self._code = EXIT_OK
 
     async def run(self) -> int:
-        """Bid until the end. Returns the exit code: 0 for a person, the worst one of a list of lines."""
+        """Process input until it ends. Return 0 on a terminal, or the highest exit code for piped input."""
         terminal = self._terminal
         if terminal.is_interactive:
             self._tell("An integer is a bid; anything else, or just Enter, asks for the result. /help, /quit.")
@@ -63,10 +63,9 @@ class AuctionScreen:
         return EXIT_OK if terminal.is_interactive else self._code
 
     def on_move(self, move: Move) -> None:
-        """Tell the person that we change nodes."""
         self._breaks.on_move(move)
 
-    # Lines
+    # Input
 
     async def _perform(self, line: str) -> None:
         side = self._side
@@ -98,7 +97,7 @@ class AuctionScreen:
         if request.outcome == OK:
             self._breaks.on_sign()
         elif isinstance(op, Bid):
-            self._bids.discard(op.amount)  # no answer: whether it counts is seen when it comes in as an event
+            self._bids.discard(op.amount)  # There was no result, so show the bid's event if it arrives.
         self._code = max(self._code, exit_code(self._side, request))
         if isinstance(request.result, AuctionStatus) and request.result.name == self._side.auction:
             self._watch.on_status(request.result)
@@ -117,7 +116,7 @@ class AuctionScreen:
             return "green" if self._side.did(request.op, request.result) else "yellow"
         return "" if self._side.did(request.op, request.result) else "red"
 
-    # The auction
+    # Auction events
 
     def _join(self, auction: str) -> None:
         if self._feed is not None:
@@ -150,7 +149,7 @@ class AuctionScreen:
         self._watch.has_begun = True
 
     def _is_answered(self, event: AuctionEvent) -> bool:
-        """A bid that was made here: "success" says the same."""
+        """Return whether `event` is a bid placed from this screen, whose reply is shown instead."""
         return event.kind == "bid" and event.bidder == self._side.bidder and event.highest in self._bids
 
     def _event_line(self, event: AuctionEvent) -> Text:
@@ -169,7 +168,7 @@ class AuctionScreen:
                 text = f"the auction is over: {visible(event.bidder)} has won with {event.highest}"
         return Text(f"{clock_time(event.at)} {text}", style=style)
 
-    # Printing
+    # Output
 
     def _tell(self, text: str) -> None:
         self._show(Text(text, style="dim"))
@@ -184,7 +183,7 @@ class AuctionScreen:
 
 
 class Countdown:
-    """How an auction stands between two answers. Only for showing: what counts is in the log."""
+    """A local estimate of an auction's status between updates, used only for display."""
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
@@ -193,29 +192,29 @@ class Countdown:
         self._highest = 0
         self._bidder = ""
         self._deadline = 0
-        # The cluster's date minus our monotonic clock: as our wall clock has it, until a status tells.
+        # Cluster time minus local monotonic time. The local wall clock stands in until a status arrives.
         self._skew_ms = date_ns(0) / 1e6
 
     def on_status(self, status: AuctionStatus) -> None:
-        """An answer from the cluster: it tells its time, too."""
+        """Update the state and the clock offset from a status reply."""
         self._is_live, self._highest, self._bidder = status.is_live, status.highest, status.bidder
         self._deadline = status.deadline
         if status.remaining_ms is not None:
             self._skew_ms = status.deadline - status.remaining_ms - self._now() * 1000
 
     def on_event(self, event: AuctionEvent) -> None:
-        """Something has happened."""
+        """Update the state from a subscription event."""
         self._is_live = event.kind != "closed"
         self._highest, self._bidder, self._deadline = event.highest, event.bidder, event.deadline
 
     def left_s(self) -> float | None:
-        """Seconds until the end; None when there is no deadline."""
+        """Return the seconds until the deadline, or None if there is no deadline."""
         if not self._deadline:
             return None
         return max(self._deadline - self._now() * 1000 - self._skew_ms, 0) / 1000
 
     def sentence(self, bidder: str) -> str:
-        """The bottom line."""
+        """Return the toolbar text from the perspective of `bidder`."""
         if self._is_live is None:
             return "not open yet"
         mine = self._bidder == bidder

@@ -1,4 +1,4 @@
-"""`auctionclient`: bidders and operators. A screen with a countdown, single commands, automatic bidders, the bench."""
+"""`auctionclient`: the command-line client for auctions, including automatic bidders."""
 
 import json
 import secrets
@@ -38,10 +38,10 @@ SPELLINGS: Final = CLIENT | {"-id": Spelling("--id"), "-uid": Spelling("--id")}
 @click.option("--seed", type=int, envvar="PAXOS_SEED", help="Seed of the random bids and pauses.")
 @click.pass_obj
 def bidders(settings: Settings, /, count: int, every: float, seed: int | None, **given: Any) -> None:
-    """Let COUNT bidders outbid each other until the end.
+    """Run automatic bidders until the auction closes.
 
-    Then tell who has won. Every acknowledged bid is compared with the result: exit code 3 when one is above it, or the
-    winner's own answers say otherwise. --output json lists all bids.
+    Print the winner and check the result against every acknowledged bid. Exit with code 3 if they are inconsistent.
+    With --output json, also list the successful bids.
     """
     settings.take(given)
     is_json = settings.is_json
@@ -86,7 +86,7 @@ def bidders(settings: Settings, /, count: int, every: float, seed: int | None, *
 @click.option("--every", type=DurationType(), default=1.0, help="Pause between two questions.  [default: 1s]")
 @click.pass_obj
 def watch(settings: Settings, /, every: float, **given: Any) -> None:
-    """Print the state of the auction again and again, until its end."""
+    """Poll the auction's status until it closes."""
     settings.take(given)
     pool_of = pool_maker(AUCTION, settings)
 
@@ -111,5 +111,5 @@ def watch(settings: Settings, /, every: float, **given: Any) -> None:
 
 @standard_streams()
 def main() -> None:
-    """The console script."""
+    """Run `auctionclient`."""
     cli.main(respell(sys.argv[1:], SPELLINGS), prog_name=AUCTION.program)

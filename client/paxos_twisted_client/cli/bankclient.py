@@ -1,4 +1,4 @@
-"""`bankclient`: the bank's customers. Manual mode, single transactions, and the bench."""
+"""`bankclient`: the command-line client for the bank."""
 
 from paxos_twisted.apps.bank.cli import BANK
 from paxos_twisted.common.stdio import standard_streams
@@ -9,5 +9,5 @@ cli = client_program(BANK)
 
 @standard_streams()
 def main() -> None:
-    """The console script."""
+    """Run `bankclient`."""
     cli.main(prog_name=BANK.program)

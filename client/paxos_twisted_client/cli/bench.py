@@ -1,4 +1,4 @@
-"""The bench: clients that send random operations, and what they measured."""
+"""The load generator behind `--bench`, with closed-loop and open-loop modes."""
 
 import subprocess
 import time
@@ -20,78 +20,78 @@ from paxos_twisted_client.session import OK, REFUSED, Request, WindowFullError
 
 @dataclass(frozen=True, slots=True)
 class BenchPlan:
-    """What to do."""
+    """The parameters of a benchmark."""
 
     requests: int
-    """Per client."""
+    """The number of requests per client."""
     clients: int = 1
     outstanding: int = 1
-    """Requests of one client that are unanswered at the same time; 1 is the lab's synchronous client."""
+    """The number of requests in flight per client. The course's synchronous client uses 1."""
     rate: float | None = None
-    """Requests per second over all clients, sent at their time whether or not answers come (open loop)."""
+    """The total requests per second, sent regardless of replies (open loop), or None for a closed loop."""
     batch: int = 1
-    """Operations of one request; more than 1: requests are series, and counts and times are those of series."""
+    """The number of operations per request. Above 1, request counts and latencies refer to whole batches."""
     seed: int = 0
     target: str = "first"
-    """Which nodes the clients begin with, see `paxos_twisted_client.node_selection`."""
+    """The node selection strategy; see `paxos_twisted_client.node_selection`."""
     spread: int = 1
-    """Sessions of one client, each with a pool of its own, among which its requests go in turns."""
+    """The number of pools over which each client distributes its requests round-robin."""
     workload: Mapping[str, Any] = field(default_factory=dict)
-    """The application's own options, see `ClientSide.workload_of`."""
+    """Application-specific options from `AppCli.pop_workload_options`."""
 
 
 @dataclass(slots=True)
 class Mark:
-    """A command to run once that many requests have been answered."""
+    """A shell command to run once `threshold` requests have returned a result."""
 
     at: int
     command: str
     time_ns: int | None = None
-    """When it was started."""
+    """The time at which the command started, or None if it has not."""
     process: "subprocess.Popen[bytes] | None" = field(default=None, repr=False)
 
 
 class BenchClient:
-    """One client and what it has seen."""
+    """One load-generating client and its measurements."""
 
     def __init__(self, bench: "Bench", process: int, pools: Sequence[Pool]) -> None:
         self.process = process
         self.pools = pools
-        # A session has one series under way.
+        # A session can have only one batch in flight, so concurrent batches need a session each.
         self.sessions = [
             pool.session() for pool in pools for _ in range(bench.plan.outstanding if bench.is_series else 1)
         ]
-        self.rtts_ns = array("q")  # of answered requests, in the order of the answers
+        self.rtts_ns = array("q")  # Round-trip times, in completion order.
         self.gap = GapMeter()
         self.sent = 0
-        self.under_way = 0  # of those sent, requests that have not ended
-        self.reads = 0  # answered, and no slot was taken
-        self.rejected = 0  # answered, but the application said no
+        self.under_way = 0
+        self.reads = 0  # Completed reads that bypassed the log.
+        self.rejected = 0  # Operations rejected by the application.
         self.refused = 0
         self.unknown = 0
         self._bench = bench
         draw = bench.side.workload(bench.plan.seed, process, bench.plan.workload).next
         batch = range(bench.plan.batch)
         self._draw: Callable[[], Any] = (lambda: tuple([draw() for _ in batch])) if bench.is_series else draw
-        self._callback = self._on_done  # bound once, not for each request
-        self._kept_op: Any = None  # drawn, but not taken by its session
+        self._callback = self._on_done  # Avoid creating a bound method for each request.
+        self._kept_op: Any = None  # Generated, but not submitted because the window was full.
 
     @property
     def answered(self) -> int:
-        """Requests that a node answered."""
+        """The number of requests that returned a result."""
         return len(self.rtts_ns)
 
     @property
     def ended(self) -> int:
-        """Requests that have ended, whatever the end."""
+        """The number of completed requests, regardless of outcome."""
         return self.sent - self.under_way
 
     def steps_since(self, time_ns: int) -> Sequence[Step]:
-        """What the client has done since then to find the leader."""
+        """Return the leader discovery steps of all this client's pools since `time_ns`."""
         return [step for pool in self.pools for step in pool.steps_since(time_ns)]
 
     def add(self, started_ns: int) -> bool:
-        """Have one more request under way, if that is possible now."""
+        """Start an additional request, or return False if the session's window is full."""
         if not self.under_way:
             self.gap.begin(started_ns)
         if not self._submit(started_ns):
@@ -100,15 +100,15 @@ class BenchClient:
         return True
 
     def fill(self) -> None:
-        """Closed loop: have the planned number of requests under way, unless an old one holds the window up."""
+        """Start requests until the planned number is in flight, the window is full or all requests are sent."""
         bench = self._bench
         while self.under_way < bench.plan.outstanding and self.sent < bench.quota and self.add(bench.now_ns()):
             pass
 
     def _submit(self, started_ns: int | None = None) -> bool:
-        """Send the next operation; False: not now, as old requests hold up the window of the session whose turn it is.
+        """Submit the next operation, or return False if the next session's window is full.
 
-        Requests go in turns, strictly: what one node cannot take waits, as the plan is to load all alike.
+        Sessions are used in strict rotation, even if one is blocked, so that all nodes get the same load.
         """
         sessions = self.sessions
         op = self._draw() if self._kept_op is None else self._kept_op
@@ -121,7 +121,7 @@ class BenchClient:
         self.sent += 1
         history = self._bench.history
         if history is not None:
-            # The bytes leave at the end of this turn at the earliest: the line is true although it is written now.
+            # The request is not flushed before the end of this reactor turn, so this timestamp precedes the send.
             history.invoked(self.process, request, self._bench.now_ns())
         return True
 
@@ -140,33 +140,33 @@ class BenchClient:
         for watch in bench.watchers:
             watch(self, request)
         if self.sent >= bench.quota or not self._submit():
-            self.under_way -= 1  # else the next request has taken its place
+            self.under_way -= 1  # No new request replaced this one.
         if self.under_way < bench.plan.outstanding:
             self._on_fewer(request)
 
     def _on_fewer(self, request: Request) -> None:
-        """Fewer requests are under way than planned, as `request` has ended."""
+        """Handle a completion that left fewer requests in flight than planned."""
         bench = self._bench
         if not self.under_way and request.outcome == OK:
             self.gap.end()
         if self.ended == bench.plan.requests:
             bench.on_client_done()
-        self.fill()  # unless an old request still holds the window up
+        self.fill()
 
     def _on_failure(self, request: Request) -> None:
         self.gap.failed(request.finished_ns)
         if request.outcome == REFUSED:
             self.refused += 1
-        elif not self._bench.stopped_ns:  # else it was under way at the end, which is nobody's failure, see `stop`
+        elif not self._bench.stopped_ns:  # Requests interrupted by `Bench.stop` are not failures.
             self.unknown += 1
-        # Replace the session if the cluster has forgotten it.
+        # Replace the session if it has expired.
         for index, session in enumerate(self.sessions):
             if session.is_expired and session.client == request.client:
                 self.sessions[index] = self.pools[index * len(self.pools) // len(self.sessions)].renew(session)
 
 
 class Bench:
-    """Runs a plan. `finished` fires once, when every request has ended or `stop` was called."""
+    """A benchmark run. `finished` fires when all requests have completed or `stop` is called."""
 
     def __init__(
         self,
@@ -179,11 +179,13 @@ class Bench:
         marks: Sequence[Mark] = (),
         run: Callable[[str], "subprocess.Popen[bytes]"] | None = None,
     ) -> None:
-        """Each client takes the next `plan.spread` pools, from the first again behind the last: pools of its own, or
-        the same for all."""
+        """Create the clients, assigning each the next `plan.pools_per_client` pools.
+
+        The assignment wraps around, so clients share pools if there are too few.
+        """
         self.plan = plan
         self.total = plan.requests * plan.clients
-        """Requests of all clients."""
+        """The planned number of requests across all clients."""
         self.is_series = plan.batch > 1
         self.side = side
         self.pools = pools
@@ -192,43 +194,43 @@ class Bench:
         self.marks = sorted(marks, key=lambda mark: mark.at)
         self.clients = [BenchClient(self, index, self._pools_of(index)) for index in range(plan.clients)]
         self.watchers: list[Callable[[BenchClient, Request], object]] = []
-        """Called with each request that has ended."""
+        """Callbacks invoked with the client and the request on every completion."""
         self.quota = 0 if plan.rate else plan.requests
-        """Requests that each client sends by itself, as others end. None in an open loop, and when the bench stops."""
+        """The number of requests that each client sends in a closed loop. It is 0 in an open loop and after `stop`."""
         self.started_ns = 0
         self.stopped_ns = 0
         self.cpu_s = 0.0
         self.unwritten: list[str] = []
-        """Sentences about files that were wanted and cannot be written."""
+        """Error messages for output files that could not be written."""
         self.finished: Deferred[None] = Deferred()
         self._reactor = reactor
         self._run = run or run_shell
         self._next_mark = 0
-        self._counted = 0  # answers, for the marks
+        self._counted = 0  # Counted only if there are triggers.
         self._clients_left = plan.clients
         self._tick: DelayedCall | None = None
         self._is_started = False
         self._is_stopped = False
         if history is not None:
             self.watchers.append(self._write_history)
-            # Later, as it fails while a request is being sent or has just ended.
+            # Defer the stop, because a write fails in the middle of submitting or completing a request.
             history.on_failure = lambda: reactor.callLater(0, self.stop)
         if marks:
             self.watchers.append(self._count_for_marks)
 
     @property
     def answered(self) -> int:
-        """Requests that a node answered."""
+        """The number of requests that returned a result, across all clients."""
         return sum(client.answered for client in self.clients)
 
     @property
     def ended(self) -> int:
-        """Requests that have ended, whatever the end."""
+        """The number of completed requests across all clients, regardless of outcome."""
         return sum(client.ended for client in self.clients)
 
     @property
     def seconds(self) -> float:
-        """How long it ran, or has run."""
+        """The elapsed time so far, or the total duration once stopped."""
         return ((self.stopped_ns if self._is_stopped else self.now_ns()) - self.started_ns) / NS
 
     def start(self) -> None:
@@ -244,7 +246,7 @@ class Bench:
             client.fill()
 
     def stop(self) -> None:
-        """Send no more. What is unanswered stays out of the report, as unanswered."""
+        """Stop sending and fire `finished`, without waiting for requests in flight."""
         if self._is_stopped:
             return
         self._is_stopped = True
@@ -265,7 +267,7 @@ class Bench:
         return sum(map(is_rejected, op, result)) if self.is_series else is_rejected(op, result)
 
     def on_client_done(self) -> None:
-        """All requests of a client have ended."""
+        """Record that a client has finished, and stop after the last one."""
         self._clients_left -= 1
         if not self._clients_left:
             self.stop()
@@ -275,7 +277,10 @@ class Bench:
         return [self.pools[number % len(self.pools)] for number in range(first, first + spread)]
 
     def _send_due(self) -> None:
-        """Open loop: request i of client c is due at (i * clients + c) / rate seconds."""
+        """Send the open-loop requests that are due.
+
+        Request i of client c is due at (i * clients + c) / rate seconds.
+        """
         self._tick = None
         assert self.plan.rate is not None
         period_ns = NS / self.plan.rate
@@ -288,7 +293,7 @@ class Bench:
                     next_ns = due_ns if next_ns is None else min(next_ns, due_ns)
                     break
                 if not client.add(due_ns):
-                    next_ns = now_ns  # it stays due, and its time runs
+                    next_ns = now_ns  # Retry soon. Latency is still measured from the due time.
                     break
         if next_ns is not None:
             wait_s = max((next_ns - self.now_ns()) / NS, 0.001)
@@ -304,7 +309,7 @@ class Bench:
             self._run_marks()
 
     def _run_marks(self) -> None:
-        """Run the commands whose count has been reached."""
+        """Start the commands whose threshold has been reached."""
         while self._next_mark < len(self.marks) and self.marks[self._next_mark].at == self._counted:
             mark = self.marks[self._next_mark]
             self._next_mark += 1
@@ -313,6 +318,6 @@ class Bench:
 
 
 def run_shell(command: str) -> "subprocess.Popen[bytes]":
-    """Start a shell command without waiting for it. What it prints goes to stderr: stdout is for our data."""
+    """Start a shell command in the background, with its output sent to stderr to keep the report clean."""
     arguments: Any = {"stdin": subprocess.DEVNULL, "stdout": 2}
     return subprocess.Popen(command, shell=True, **arguments)

@@ -1,4 +1,4 @@
-"""Automatic bidders: each looks at the highest bid, thinks, and bids a little more, until the auction is over."""
+"""Automatic bidders that outbid each other until the auction closes."""
 
 from collections.abc import Iterable
 from random import Random
@@ -11,23 +11,23 @@ from paxos_twisted_client.pool import Pool
 from paxos_twisted_client.session import Request
 
 RAISE_MAX = 10
-"""A bidder goes above the highest bid by 1 … this."""
+"""The maximum amount by which a bidder raises the highest bid."""
 
 PATIENCE = 10
-"""Requests in a row without an answer after which a bidder gives up."""
+"""The number of consecutive requests without a result after which a bidder stops."""
 
 
 class Made(NamedTuple):
-    """One bid and what became of it."""
+    """A bid and its outcome."""
 
     bidder: str
     amount: int
     outcome: str
-    """success, fail, exception; or unknown, refused: it has no answer."""
+    """The auction's verdict ("success", "fail" or "exception"), or "unknown" or "refused" if there was no result."""
 
 
 class Bidder:
-    """One bidder, with a session and connections of its own."""
+    """An automatic bidder with its own session and connection pool."""
 
     def __init__(self, reactor: Any, pool: Pool, auction: str, name: str, pause_s: float, rng: Random) -> None:
         self.name = name
@@ -39,7 +39,7 @@ class Bidder:
         self._rng = rng
 
     async def run(self) -> None:
-        """Bid until the auction is over, is not there, or nobody answers any more."""
+        """Bid until the auction is closed or missing, or the cluster stops replying."""
         session = self.pool.session()
         in_vain = 0
         while in_vain < PATIENCE:
@@ -61,13 +61,13 @@ class Bidder:
             await deferLater(self._reactor, self._pause_s * self._rng.uniform(0.5, 1.5))
 
     def _highest(self, asked: Request) -> int | None:
-        """None: there is nothing to bid for."""
+        """Return the highest bid, or None unless the result shows an open auction."""
         status = asked.result
         return status.highest if isinstance(status, AuctionStatus) and status.is_live else None
 
 
 def report(final: AuctionStatus, bidders: Iterable[Bidder]) -> dict[str, Any]:
-    """What happened, and whether it fits together: no acknowledged bid is lost, and there is one winner."""
+    """Summarize the bidding, and check that no acknowledged bid was lost and that the winner is consistent."""
     bidding = list(bidders)
     made = [bid for bidder in bidding for bid in bidder.made]
     won = [bid for bid in made if bid.outcome == "success"]

@@ -1,4 +1,4 @@
-"""The chat's screen: what is said in the room comes in above the line that is being typed, and can be scrolled back."""
+"""The interactive chat screen, which prints incoming messages above the prompt."""
 
 import json
 from collections import deque
@@ -22,7 +22,7 @@ from paxos_twisted_client.session import OK, Request
 from paxos_twisted_client.subscription import Feed
 
 SHOWN_ON_JOIN = 50
-"""Messages that are shown when one comes into a room."""
+"""The number of past messages shown on joining a room."""
 
 COLOURS = (
     "green",
@@ -38,7 +38,7 @@ COLOURS = (
 
 
 class ChatScreen:
-    """One person in one room. Through a pipe: each line is a message, and each answer is printed."""
+    """Manual mode for one chat user. Each line is posted as a message unless it is a slash command."""
 
     def __init__(
         self, side: ChatSide, pool: Pool, terminal: Terminal, out: Console, err: Console, *, is_json: bool = False
@@ -53,14 +53,14 @@ class ChatScreen:
         self._breaks = Breaks(self._tell, is_brief=terminal.is_interactive)
         self._feed: Feed | None = None
         self._code = EXIT_OK
-        self._oldest = 0  # position of the oldest message shown
-        self._lately: deque[str] = deque(maxlen=1000)  # who said the last messages
+        self._oldest = 0  # Position of the oldest message shown.
+        self._lately: deque[str] = deque(maxlen=1000)
 
     async def run(self) -> int:
-        """Talk until the end. Returns the exit code: 0 for a person, the worst one of a list of messages."""
+        """Process input until it ends. Return 0 on a terminal, or the highest exit code for piped input."""
         terminal = self._terminal
         if isinstance(terminal, PromptTerminal):
-            terminal.erase_lines()  # what we say comes back from the room, with everybody else's words
+            terminal.erase_lines()  # The subscription echoes the user's own messages.
         if terminal.is_interactive:
             self._tell("Type, and press Enter: everybody in the room sees it. /help shows what else there is.")
             self._join(self._side.room)
@@ -78,10 +78,9 @@ class ChatScreen:
         return EXIT_OK if terminal.is_interactive else self._code
 
     def on_move(self, move: Move) -> None:
-        """Tell the person that we change nodes."""
         self._breaks.on_move(move)
 
-    # Lines
+    # Input
 
     async def _perform(self, line: str) -> None:
         try:
@@ -114,7 +113,7 @@ class ChatScreen:
             return
         op = self._side.post(self._side.room, body)
         if self._terminal.is_interactive:
-            # Not awaited: one may go on typing while the message is under way.
+            # Do not wait for the reply, so that the user can keep typing.
             self._teller.execute_soon(op, self._on_said)
             return
         request = await self._teller.execute(op)
@@ -128,7 +127,7 @@ class ChatScreen:
             print_line(self._err, Text(sentence(self._side, request), style="red"))
 
     def _on_said(self, request: Request) -> None:
-        """Nothing to tell when all is well: the room shows the message."""
+        """Report a failed post. A successful one is displayed through the subscription."""
         if request.outcome == OK:
             self._breaks.on_sign()
         if exit_code(self._side, request) != EXIT_OK:
@@ -158,7 +157,7 @@ class ChatScreen:
             after = request.result.rooms[-1].name
 
     async def _look_back(self, text: str) -> None:
-        """The messages before the oldest one shown."""
+        """Show the messages that precede the oldest one on screen."""
         if text.strip() and not text.strip().isdigit():
             self._complain(f"{text.strip()!r} is not a number of messages")
             return
@@ -179,7 +178,7 @@ class ChatScreen:
         if not self._oldest:
             self._tell("this is where the room began")
 
-    # The room
+    # Room events
 
     def _join(self, room: str) -> None:
         if self._feed is not None:
@@ -207,7 +206,7 @@ class ChatScreen:
         style = "bold cyan" if message.author == self._side.name else COLOURS[crc32(name.encode()) % len(COLOURS)]
         return Text.assemble((clock_time(message.at), "dim"), " ", (name, style), f": {visible(message.body)}")
 
-    # Printing
+    # Output
 
     def _tell(self, text: str) -> None:
         self._show(Text(text, style="dim"))

@@ -1,4 +1,4 @@
-"""`chatclient`: people who talk. A screen that feels like a chat, single commands, the automatic mode, the bench."""
+"""`chatclient`: the command-line client for the chat, including its automatic mode."""
 
 import json
 import secrets
@@ -39,9 +39,9 @@ SPELLINGS: Final = CLIENT | {"-uid": Spelling("--name")}
 @click.option("--seed", type=int, envvar="PAXOS_SEED", help="Seed of the random words.")
 @click.pass_obj
 def talk(settings: Settings, /, count: int, every: float, words: int, seed: int | None, **given: Any) -> None:
-    """Send random messages, one after the other.
+    """Post random messages, one at a time.
 
-    Each message is one line on stdout: its position in the room, its id, how long it took.
+    Print one line per message with its position, ID and round-trip time.
     """
     settings.take(given)
     is_json = settings.is_json
@@ -86,7 +86,7 @@ def talk(settings: Settings, /, count: int, every: float, words: int, seed: int 
 @click.option("--count", type=click.IntRange(0), default=0, help="End after so many messages; 0: never.  [default: 0]")
 @click.pass_obj
 def listen(settings: Settings, /, room: str | None, start: int, count: int, **given: Any) -> None:
-    """Print new messages of ROOM as they come, like tail -f."""
+    """Print messages in ROOM as they arrive, like tail -f."""
     settings.take(given)
     is_json = settings.is_json
     pool_of = pool_maker(CHAT, settings)
@@ -100,7 +100,7 @@ def listen(settings: Settings, /, room: str | None, start: int, count: int, **gi
         def on_messages(first: int, messages: Sequence[Message]) -> None:
             try:
                 show(first, messages)
-            except OutputError as error:  # ends the program, not only this call
+            except OutputError as error:  # Exit, because the subscription would only log the error.
                 done.errback(error)
 
         def show(first: int, messages: Sequence[Message]) -> None:
@@ -135,5 +135,5 @@ def listen(settings: Settings, /, room: str | None, start: int, count: int, **gi
 
 @standard_streams()
 def main() -> None:
-    """The console script."""
+    """Run `chatclient`."""
     cli.main(respell(sys.argv[1:], SPELLINGS), prog_name=CHAT.program)

@@ -1,4 +1,4 @@
-"""The options that all our client programs share: which cluster, how patient, how to print."""
+"""Connection, timeout and output options shared by all command-line clients."""
 
 import math
 import os
@@ -22,22 +22,22 @@ from paxos_twisted_client.timeouts import Patience
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 DEFAULT_CLUSTER: Final = "local"
-"""As `paxoscluster up` and `paxosctl config make` call theirs."""
+"""The default cluster name, matching `paxoscluster up` and `paxosctl config generate`."""
 
 CLEAR: Final = "clear"
 
 LOSS_MAX: Final = 0.9
-"""With more, hardly any handshake would be followed by an answer."""
+"""The maximum simulated message loss. Above it, almost no request would complete."""
 
 _DURATION = re.compile(r"(\d+(?:\.\d+)?)(ms|s|m)")
 _UNITS: Final = {"ms": 0.001, "s": 1.0, "m": 60.0}
 
 
 def parse_addresses(text: str) -> tuple[Address, ...]:
-    """Read "host:port,host:port,…", without repetitions and in the same order.
+    """Parse comma-separated `host:port` addresses, preserving order and removing duplicates.
 
     Raises:
-        ValueError: a sentence that says what is wrong with `text`.
+        ValueError: An address is invalid, or there are none or too many.
     """
     addresses = tuple(dict.fromkeys(parse_address(part.strip()) for part in text.split(",") if part.strip()))
     if not addresses:
@@ -48,12 +48,12 @@ def parse_addresses(text: str) -> tuple[Address, ...]:
 
 
 class DurationType(click.ParamType[float]):
-    """A time with its unit, e.g. 250ms."""
+    """A Click parameter type for a positive duration with a unit, such as `250ms`."""
 
     name = "duration"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        """Seconds."""
+        """Return the duration in seconds."""
         if isinstance(value, float | int):
             return float(value)
         found = _DURATION.fullmatch(value.strip())
@@ -63,12 +63,12 @@ class DurationType(click.ParamType[float]):
 
 
 class AgeType(DurationType):
-    """How old an answer may be: a duration, 0, or any."""
+    """A Click parameter type for a staleness bound: a duration, `0` or `any`."""
 
     name = "age"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        """Milliseconds, or ANY_AGE."""
+        """Return the bound in milliseconds, or `ANY_STALENESS` for `any`."""
         if isinstance(value, int):
             return value
         if value.strip() in ("0", "any"):
@@ -77,19 +77,19 @@ class AgeType(DurationType):
 
 
 def by_password(certs: Path, user: str) -> Identity:
-    """Who a user is, once he has typed his password.
+    """Prompt for a user's password and derive a token identity from it.
 
     Raises:
-        IdentityError: nobody says whom to trust.
+        IdentityError: The CA certificate cannot be loaded from `certs`.
     """
-    from paxos_twisted.security.password import token_of  # noqa: PLC0415 - only here
+    from paxos_twisted.security.password import token_of  # noqa: PLC0415 - keeps startup fast
 
     cluster = with_token(certs, user).papers.who.cluster
     return with_token(certs, token_of(cluster, user, click.prompt("Password", hide_input=True, err=True)))
 
 
 def shared_options(function: Function) -> Function:
-    """Add the shared options to a command. They may stand before or behind a subcommand."""
+    """Add the shared options to a Click command. They are accepted both before and after a subcommand."""
     patience = Patience()
     options = [
         click.option("--nodes", metavar="HOST:PORT,…", help="Addresses of the nodes.  [env: PAXOS_NODES]"),
@@ -150,7 +150,7 @@ def shared_options(function: Function) -> Function:
 
 
 class Settings:
-    """The shared options, gathered from the command line (the last place wins) and the environment."""
+    """The shared options. Subcommand options override top-level options, which override the environment."""
 
     def __init__(self) -> None:
         self._given: dict[str, Any] = {}
@@ -158,7 +158,7 @@ class Settings:
         self._find_config = cache(find_config)  # Print its notices only once.
 
     def take(self, given: dict[str, Any]) -> None:
-        """Remember the options of one place."""
+        """Merge one command's options, ignoring those that are unset."""
         self._given |= {name: value for name, value in given.items() if value is not None}
 
     @property
@@ -169,17 +169,17 @@ class Settings:
 
     @property
     def loss(self) -> float:
-        """Share of messages to lose."""
+        """The fraction of messages to drop."""
         return float(self._value("loss", click.FloatRange(0, LOSS_MAX)) or 0.0)
 
     @property
     def age_ms(self) -> int | None:
-        """How old answers to reads may be, see `Pool`."""
+        """The staleness bound for reads, or None to read from the leader."""
         value: int | None = self._value("stale", AgeType())
         return value
 
     def patience(self) -> Patience:
-        """The timeouts."""
+        """Return the configured timeouts, using the defaults for those that are unset."""
         standard = Patience()
         kind = DurationType()
         return Patience(
@@ -190,10 +190,12 @@ class Settings:
         )
 
     def target(self, application: str) -> Target:
-        """The cluster: `--nodes` wins over `--config`, the command line over the environment.
+        """Determine the cluster to connect to.
+
+        `--endpoints` overrides `--config`, and either overrides the environment.
 
         Raises:
-            click.UsageError: it is not named, or its configuration cannot be used.
+            click.UsageError: No cluster was specified or found, or its configuration is invalid.
         """
         self._application = application
         if nodes := self._nodes():
@@ -208,10 +210,12 @@ class Settings:
 
     @cached_property
     def identity(self) -> Identity | None:
-        """With what we prove who we are; None: connections are in clear text. A word about its end is said on stderr.
+        """The client's credentials, or None for plaintext connections.
+
+        The first access prints a warning to stderr if the certificate expires soon.
 
         Raises:
-            click.UsageError: there is none, or it cannot be used.
+            click.UsageError: The credentials are missing or invalid.
         """
         word = self._value("identity")
         if self._nodes() and word == CLEAR:

@@ -1,4 +1,4 @@
-"""A command as a form: fields filled from words, questions for what is missing, clear errors."""
+"""Incremental parsing of a command and its arguments into an operation."""
 
 from collections.abc import Sequence
 from difflib import get_close_matches
@@ -7,11 +7,11 @@ from typing import Any, Final
 from paxos_twisted.apps.cli import OUR_WORDS, ClientSide, Field, FormError, Verb
 
 VERB: Final = "kind"
-"""Name of the field that is the command itself."""
+"""The pseudo-argument name that stands for the command itself."""
 
 
 class Form:
-    """A command that is being filled in."""
+    """A partially entered command, which tracks the arguments that are still missing."""
 
     def __init__(self, side: ClientSide) -> None:
         self.side = side
@@ -20,10 +20,10 @@ class Form:
 
     @classmethod
     def from_words(cls, side: ClientSide, words: Sequence[str]) -> "Form":
-        """Start from what was typed: a command with its fields, or the field that the application asks for first.
+        """Parse a command with some or all of its arguments, or the application's leading argument alone.
 
         Raises:
-            FormError: unknown command, too many words, or a word that is not usable.
+            InputError: The command is unknown, an argument is invalid, or there are too many arguments.
         """
         form = cls(side)
         form._take(words)
@@ -44,7 +44,7 @@ class Form:
                 self._set(field, word)
 
     def missing(self) -> str | None:
-        """The next field to ask for, or None when the form is complete."""
+        """Return the name of the next argument to prompt for, or None if the command is complete."""
         if self.verb is None:
             first = self.side.asked_first
             return VERB if first is None or first.name in self.values else first.name
@@ -54,16 +54,16 @@ class Form:
         return None
 
     def question(self, name: str) -> str:
-        """How a field is asked for."""
+        """Return the prompt text for the argument `name`."""
         if name == VERB:
             return f"{self.side.unit} ({', '.join(verb.name for verb in self.side.verbs)})"
         return self._field(name).question
 
     def fill(self, name: str, text: str) -> None:
-        """Fill in one field.
+        """Parse `text` as the value of the argument `name`.
 
         Raises:
-            FormError: `text` is not usable there.
+            InputError: The value is invalid.
         """
         if name == VERB:
             self.verb = find_verb(self.side, text.strip())
@@ -71,10 +71,10 @@ class Form:
             self._set(self._field(name), text)
 
     def op(self) -> Any:
-        """The operation, once nothing is missing.
+        """Build the operation. All required arguments must be set.
 
         Raises:
-            FormError: the fields do not go together.
+            InputError: The arguments conflict.
         """
         assert self.verb is not None
         taken = {field.name for field in (*self.verb.fields, *self.verb.optional)}
@@ -100,10 +100,10 @@ class Form:
 
 
 def find_verb(side: ClientSide, text: str) -> Verb:
-    """The command that `text` names; a unique beginning is enough.
+    """Look up a command by its name or a unique prefix, ignoring case.
 
     Raises:
-        FormError: there is none.
+        InputError: The name is unknown or ambiguous.
     """
     word = text.lower()
     found = [verb for verb in side.verbs if verb.name == word]

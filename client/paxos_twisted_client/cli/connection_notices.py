@@ -1,7 +1,4 @@
-"""What a screen tells of the way to the cluster: that it broke, and that it is there again.
-
-Which node is in use, and what the trouble is, stands in the bottom line.
-"""
+"""Notices about lost and restored connections for the interactive screens."""
 
 from collections.abc import Callable
 
@@ -10,16 +7,16 @@ from paxos_twisted_client.pool import Move
 
 
 class Breaks:
-    """A failover makes a client try several nodes, some of them twice; a person wants to read that once."""
+    """A reporter that can collapse the many reconnect attempts of a failover into one notice."""
 
     def __init__(self, tell: Callable[[str], None], *, is_brief: bool) -> None:
-        """`is_brief`: for a person. Otherwise every move is told."""
+        """Report through `show`, once per outage if `coalesce` is true and for every reconnect otherwise."""
         self._tell = tell
         self._is_brief = is_brief
         self._is_broken = False
 
     def on_move(self, move: Move) -> None:
-        """The pool leaves a node."""
+        """Report that the pool left a node or failed to reach one."""
         if not self._is_brief:
             self._tell(f"({move.text})")
         elif not self._is_broken and move.cause != REDIRECT:
@@ -27,7 +24,7 @@ class Breaks:
             self._tell(f"({move.text}; looking for a node that answers)")
 
     def on_sign(self) -> None:
-        """Something has come from the cluster."""
+        """Report the end of an outage, if any, when a result or event arrives."""
         if self._is_broken:
             self._is_broken = False
             self._tell("(connected again)")

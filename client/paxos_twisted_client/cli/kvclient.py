@@ -9,5 +9,5 @@ cli = client_program(KV)
 
 @standard_streams()
 def main() -> None:
-    """The console script."""
+    """Run `kvclient`."""
     cli.main(prog_name=KV.program)

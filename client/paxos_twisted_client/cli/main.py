@@ -1,7 +1,8 @@
-"""A client program, made from the client side of its application: prompt, single commands, bench, completion.
+"""Construction of a command-line client from an application's `AppCli`.
 
-`client_program(side)` returns the click group; `bankclient.py` shows the few lines that a program consists of. A
-program may add commands of its own to the group, and a manual mode of its own; `pool_maker` and `react` are for those.
+`build_cli` returns a Click group with manual mode, subcommands, the benchmark and shell completion; see `bankclient.py`
+for an example. A program can supply its own manual mode, and can add commands with the help of `make_pool_factory` and
+`run_reactor`.
 """
 
 import gc
@@ -46,7 +47,7 @@ if TYPE_CHECKING:
 
 PROGRESS_PERIOD_S: Final = 0.1
 OPENING_S: Final = 2.0
-"""How long the bench waits for connections before it begins without them."""
+"""Maximum time that the benchmark waits for connections before it starts anyway."""
 
 EXIT_CODES: Final = """\b
 Exit codes:
@@ -59,42 +60,41 @@ Exit codes:
 """
 
 BENCH: Final = "Bench: "
-"""What the help of an option begins with that only the bench heeds."""
+"""The help text prefix that marks an option as benchmark-only."""
 
 SHARED: Final = (
     "nodes", "config", "cluster", "identity", "user", "output", "timeout", "dial_timeout", "read_timeout",
     "write_timeout", "stale", "loss",
 )  # fmt: skip
-"""The names of `shared_options`."""
+"""The parameter names added by `shared_options`."""
 
 
 class Conversation(Protocol):
-    """A manual mode that is under way."""
+    """A loop that reads and executes commands from a terminal or pipe."""
 
     async def run(self) -> int:
-        """Talk until the end. Returns the exit code."""
+        """Process input until it ends, and return the exit code."""
         ...
 
     def on_move(self, move: Move) -> None:
-        """The pool changes nodes."""
+        """Notify the user that the pool left a node or failed to reach one."""
         ...
 
 
 class ManualMode(Protocol):
-    """Makes a conversation; `paxos_twisted_client.cli.repl.Manual` does."""
+    """A constructor for a `ManualMode`, such as `paxos_twisted_client.cli.repl.Repl`."""
 
     def __call__(
         self, side: Any, pool: Pool, terminal: Any, out: Console, err: Console, *, is_json: bool
     ) -> Conversation:
-        """`terminal` is a `paxos_twisted_client.cli.terminal.Terminal`."""
+        """Create a manual mode that reads from `terminal`, a `paxos_twisted_client.cli.terminal.Terminal`."""
         ...
 
 
 class Program(click.Group):
-    """Its help shows the commands first, and the options of the bench last."""
+    """A Click group whose help lists commands first and benchmark options in a separate, final section."""
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Commands, options, options of the bench."""
         self.format_commands(ctx, formatter)
         told = [record for option in self.get_params(ctx) if (record := option.get_help_record(ctx))]
         measured = [(name, text.removeprefix(BENCH)) for name, text in told if text.startswith(BENCH)]
@@ -107,7 +107,7 @@ class Program(click.Group):
 
 
 def client_program(side: ClientSide, manual: ManualMode | None = None) -> click.Group:
-    """The whole command line of a client program."""
+    """Build the Click group for an application's client, optionally with a custom manual mode."""
 
     def program(ctx: click.Context, /, **given: Any) -> None:
         settings = Settings()
@@ -126,7 +126,8 @@ def client_program(side: ClientSide, manual: ManualMode | None = None) -> click.
 
     program.__doc__ = _help(side)
     version = click.version_option(__version__, "-V", "--version", prog_name=side.program)
-    for add in (version, side.bench_options, _bench_options(side), shared_options):  # the help lists the last one first
+    # Help lists these in reverse order.
+    for add in (version, side.bench_options, _bench_options(side), shared_options):
         program = add(program)
     group = click.group(
         cls=Program,
@@ -136,13 +137,13 @@ def client_program(side: ClientSide, manual: ManualMode | None = None) -> click.
     )(click.pass_context(program))
     for verb in side.verbs:
         _add_verb(group, side, verb)
-    if " " not in side.program:  # shells complete programs, not their arguments
+    if " " not in side.program:  # Completion is registered per executable, so skip `paxosclient APP`.
         _add_completion(group, side)
     return group
 
 
 def _refuse_without_bench(ctx: click.Context) -> None:
-    """What only the bench heeds (its help says so) must not be ignored silently."""
+    """Raise a usage error if a benchmark-only option was passed, instead of silently ignoring it."""
     for option in ctx.command.params:
         is_for_bench = isinstance(option, click.Option) and (option.help or "").startswith(BENCH)
         if is_for_bench and ctx.get_parameter_source(option.name or "") is ParameterSource.COMMANDLINE:
@@ -158,7 +159,7 @@ def _help(side: ClientSide) -> str:
 
 
 def _bench_options(side: ClientSide) -> Callable[[Any], Any]:
-    """The options that every bench has. A further one goes here, into `BenchPlan`, and into the plan of the report."""
+    """Return a decorator for the common benchmark options. A new option also belongs in `BenchPlan` and the report."""
     units = f"{side.unit}s"
     options = [
         click.option("--bench", is_flag=True, help=f"Measure latency and throughput with random {units}."),
@@ -255,7 +256,7 @@ def _bench_options(side: ClientSide) -> Callable[[Any], Any]:
     return add
 
 
-# Single commands.
+# Subcommands
 
 
 def _add_verb(group: click.Group, side: ClientSide, verb: Verb) -> None:
@@ -282,14 +283,14 @@ def _add_verb(group: click.Group, side: ClientSide, verb: Verb) -> None:
 
 
 def _piped(field: Field) -> str:
-    """All that comes through the pipe, as a word of the command line has it: bytes that are not UTF-8 are escaped."""
+    """Read an argument from stdin, decoding invalid UTF-8 with surrogate escapes as for `sys.argv`."""
     try:
         given = None if sys.stdin.isatty() else sys.stdin.buffer.read(COMMAND_BYTES_MAX + 1)
-    except OSError:  # a closed one is no pipe
+    except OSError:  # Stdin is closed.
         given = None
     if given is None:
         raise click.UsageError(f"Missing argument '{field.name.upper()}'; it may also come through a pipe.")
-    if not given:  # as in a script whose variable is unset: put KEY $VALUE
+    if not given:  # Probably a script with an unset variable: put KEY $VALUE
         raise click.UsageError(
             f"Missing argument '{field.name.upper()}', and the pipe is empty; write '' if it is to be."
         )
@@ -332,7 +333,7 @@ def _run_one(side: ClientSide, settings: Settings, pool_of: Callable[..., Pool],
             else:
                 click.echo(click.style(sentence(side, request), fg="red"), err=True, color=_color(sys.stderr))
         except OutputError as error:
-            # Who pays must know that it was done: a code that says "refused" would make a script pay twice.
+            # Do not report a rejection for a request that was applied, or a script might retry and apply it twice.
             unwritten = tell_unwritten(error, "done, but the answer" if code == EXIT_OK else "the answer")
             return code or unwritten
         return code
@@ -351,11 +352,11 @@ def _print_answer(side: ClientSide, request: Request) -> None:
         click.echo(note, err=True)
 
 
-# The prompt.
+# Manual mode
 
 
 def _run_manual(side: ClientSide, settings: Settings, mode: ManualMode | None) -> None:
-    from paxos_twisted_client.cli.repl import Manual  # noqa: PLC0415 - the prompt is heavy
+    from paxos_twisted_client.cli.repl import Manual  # noqa: PLC0415 - slow to import
     from paxos_twisted_client.cli.terminal import PipeTerminal, PromptTerminal, Terminal  # noqa: PLC0415
 
     is_json = settings.is_json
@@ -391,12 +392,12 @@ def _run_manual(side: ClientSide, settings: Settings, mode: ManualMode | None) -
 
 
 def bottom_line(side: ClientSide, pool: Pool, cluster: str) -> str:
-    """What the screen always shows. A narrow terminal cuts its end, so what people watch stands first."""
+    """Return the toolbar text, with the most important part first because narrow terminals truncate it."""
     where = pool.leader or (f"looking for the leader: {pool.trouble}" if pool.trouble else "not connected")
     return " · ".join(filter(None, (side.toolbar(), where, cluster)))
 
 
-# The bench.
+# Benchmark
 
 
 def _run_bench(side: ClientSide, settings: Settings, **given: Any) -> None:
@@ -437,11 +438,11 @@ def _run_bench(side: ClientSide, settings: Settings, **given: Any) -> None:
         interrupted = _stop_on_signal(reactor, bench)
         if exposition is not None:
             await exposition.wait_for_scrape()
-        # Connect first, so that no round-trip time includes a dial. A cluster that is not there shows in the outcomes.
+        # Connect first, so that no round-trip time includes a dial. If the cluster is down, the requests fail.
         opening = DeferredList([pool.connect() for pool in pools], consumeErrors=True)
         await opening.addTimeout(OPENING_S, reactor)
         if not interrupted:
-            tune_garbage_collection()  # else it costs more than a request
+            tune_garbage_collection()  # Default collection settings would dominate the cost of a request.
             bench.start()
         await _watched(reactor, bench, Console(stderr=True, markup=False), shows_progress)
         for pool in pools:
@@ -469,7 +470,7 @@ def _run_bench(side: ClientSide, settings: Settings, **given: Any) -> None:
 def _address_finder(
     side: ClientSide, settings: Settings, plan: BenchPlan
 ) -> Callable[[Any], Coroutine[Any, Any, list[tuple[Address, ...]]]]:
-    """Finds the orders in which the pools of one client try the addresses."""
+    """Return a coroutine function that computes the address order for each of a client's pools."""
     target, identity = settings.target(side.application), settings.identity
     patience = settings.patience()
 
@@ -527,23 +528,22 @@ def _open_history(path: Path | None, side: ClientSide) -> HistoryWriter | None:
 
 
 def _stop_on_signal(reactor: Any, bench: Bench) -> list[int]:
-    """Ctrl-C or SIGTERM ends the bench early, with its report. Returns a list that is not empty once that has
-    happened."""
+    """Make SIGINT and SIGTERM stop the benchmark gracefully, and return a list that collects the signal received."""
     seen: list[int] = []
 
     def stop(number: int, _frame: object) -> None:
-        if seen:  # twice: at once
+        if seen:  # A second signal exits immediately.
             os._exit(EXIT_INTERRUPTED)
         seen.append(number)
         reactor.callFromThread(bench.stop)
 
     signal.signal(signal.SIGINT, stop)
-    reactor.callWhenRunning(signal.signal, signal.SIGTERM, stop)  # Twisted sets this one when it starts
+    reactor.callWhenRunning(signal.signal, signal.SIGTERM, stop)  # Twisted installs its own handler at startup.
     return seen
 
 
 async def _watched(reactor: Any, bench: Bench, console: Console, shows_progress: bool) -> None:
-    """Wait for the end, and show how far it is."""
+    """Wait for the benchmark to finish, optionally showing a progress bar."""
     if not shows_progress:
         await bench.finished
         return
@@ -555,7 +555,7 @@ async def _watched(reactor: Any, bench: Bench, console: Console, shows_progress:
         TimeElapsedColumn(),
         TextColumn("{task.fields[where]}", "dim", markup=False),
         console=console,
-        auto_refresh=False,  # from the reactor, not from a thread
+        auto_refresh=False,  # Refresh from the reactor instead of a thread.
         transient=console.is_terminal,
     )
     bar = progress.add_task(f"{bench.side.unit}s", total=bench.total, rate="", where="")
@@ -577,20 +577,20 @@ async def _watched(reactor: Any, bench: Bench, console: Console, shows_progress:
 
 
 async def _marks_end(reactor: Any, bench: Bench) -> None:
-    """Give the commands of --at a moment to end, so that their exit codes are in the report."""
+    """Wait briefly for the `--run` commands to exit, so that the report includes their exit codes."""
     for _ in range(10):
         if all(mark.process is None or mark.process.poll() is not None for mark in bench.marks):
             return
         await task.deferLater(reactor, 0.05)
 
 
-# The reactor.
+# Pools and reactor
 
 
 def pool_maker(side: ClientSide, settings: Settings) -> Callable[..., Pool]:
-    """Makes a function (reactor, addresses in the order to try, by default as named) -> Pool.
+    """Return a function that creates a `Pool` from a reactor and an optional address order.
 
-    Checks the settings now, so that mistakes are told before a reactor runs.
+    The settings are validated immediately, so that usage errors are reported before the reactor starts.
     """
     target, identity = settings.target(side.application), settings.identity
     patience, loss, age_ms = settings.patience(), settings.loss, settings.age_ms
@@ -614,7 +614,7 @@ def pool_maker(side: ClientSide, settings: Settings) -> Callable[..., Pool]:
 
 
 def react(run: Callable[[Any], Coroutine[Any, Any, int]]) -> None:
-    """Run the global reactor until `run` is done, and exit with its result."""
+    """Run the global reactor until `run` returns, then exit with its return value."""
     monotonic_reactor()
     codes: list[int] = []
 
@@ -633,7 +633,7 @@ def react(run: Callable[[Any], Coroutine[Any, Any, int]]) -> None:
     except SystemExit as end:
         if codes or end.code:
             raise
-        # A signal stopped the reactor before we were done. Exit code 0 would claim success.
+        # A signal stopped the reactor early. Exit code 0 would wrongly indicate success.
         click.echo("interrupted: requests in flight may or may not have been executed", err=True)
         raise SystemExit(EXIT_INTERRUPTED) from None
 

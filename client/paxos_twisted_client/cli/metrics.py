@@ -1,10 +1,10 @@
-"""What a running bench tells Prometheus: over HTTP, or in a file for node-exporter's textfile collector.
+"""Prometheus metrics for a running benchmark, served over HTTP or written for node-exporter's textfile collector.
 
-The names begin with `bankclient_`, whichever program it is; the label `app` tells them apart. The phases are those of
-docs/fault-injection.md which only a client can see, of the last wait during which it had to look for the leader.
+All clients use the `bankclient_` prefix, and the `app` label distinguishes them. The failover phases are the
+client-side phases from `docs/fault-injection.md`, for the latest outage that required leader discovery.
 """
 # mypy: disallow-untyped-calls=False
-# (twisted.web has few annotations)
+# twisted.web is mostly unannotated.
 
 import os
 from collections.abc import Callable, Sequence
@@ -33,7 +33,7 @@ from paxos_twisted_client.pool import Pool
 from paxos_twisted_client.session import OK, REFUSED, Request
 
 FILE_PERIOD_S: Final = 1.0
-"""How often the file is written; as often as Prometheus scrapes."""
+"""The interval between writes of the metrics file, matching the scrape interval."""
 
 SCRAPE_TIMEOUT_S: Final = 2.0
 """Maximum time to wait for the next scrape: two scrape intervals."""
@@ -108,7 +108,7 @@ class BenchMetrics(Group):
         self.registry.register(collector)
 
     def on_done(self, client: MeteredClient, request: Request) -> None:
-        """A request of `client` has ended."""
+        """Record a completed request."""
         gap_ns = client.gap.last_ns
         self.gap.observe(gap_ns / NS)
         if request.outcome != OK:
@@ -129,7 +129,7 @@ class BenchMetrics(Group):
                 )
 
     def page(self) -> bytes:
-        """In Prometheus' text format."""
+        """Return the metrics in the Prometheus text format."""
         return generate_latest(self.registry)
 
     def _take_apart(self, wait: model.Wait) -> None:
@@ -161,7 +161,7 @@ class BenchMetrics(Group):
 
 
 def _listen(reactor: Any, port: int, site: Any) -> Any:
-    """Listen on all addresses, of both families if this machine has both."""
+    """Listen on all interfaces, using dual-stack IPv6 if it is available."""
     try:
         return reactor.listenTCP(port, site, interface="::")
     except CannotListenError:
@@ -169,14 +169,20 @@ def _listen(reactor: Any, port: int, site: Any) -> Any:
 
 
 class Exposition:
-    """Shows the metrics of a bench while it runs."""
+    """An exporter that publishes a running benchmark's metrics."""
 
     def __init__(self, reactor: Any, metrics: BenchMetrics, port: int | None, file: Path | None) -> None:
-        """`port`: answer GET /metrics there, on all addresses. `file`: write them there once a second.
+        """Start exporting.
+
+        Args:
+            reactor: The reactor for the listener and the timer.
+            metrics: The metrics to export.
+            port: The port on which to serve `/metrics` on all interfaces, or None.
+            file: The file to rewrite once per second, or None.
 
         Raises:
-            CannotListenError: the port is taken.
-            OSError: the file cannot be written.
+            CannotListenError: The port is in use.
+            OSError: The file cannot be written.
         """
         self._metrics = metrics
         self._file = file
@@ -188,7 +194,8 @@ class Exposition:
             self.write()
             self._loop = LoopingCall(self.write)
             self._loop.clock = reactor
-            self._loop.start(FILE_PERIOD_S).addErrback(lambda failure: None)  # the last writing will tell
+            # The final write in `close` reports the error.
+            self._loop.start(FILE_PERIOD_S).addErrback(lambda failure: None)
 
     async def wait_for_scrape(self) -> None:
         """Wait for the next scrape, or for `SCRAPE_TIMEOUT_S`. Return immediately if no port is open.
@@ -201,10 +208,10 @@ class Exposition:
             await deferLater(self._reactor, FLUSH_S)
 
     def write(self) -> None:
-        """Replace the file as a whole: who reads it must not see half of it.
+        """Replace the metrics file atomically.
 
         Raises:
-            OSError: it cannot be written.
+            OSError: The file cannot be written.
         """
         assert self._file is not None
         unfinished = self._file.with_name(f".{self._file.name}.{os.getpid()}")
@@ -212,7 +219,7 @@ class Exposition:
         unfinished.replace(self._file)
 
     def close(self) -> "Deferred[Any]":
-        """Write the final numbers, and stop listening."""
+        """Write the final values and stop listening."""
         if self._loop is not None:
             if self._loop.running:
                 self._loop.stop()
@@ -244,7 +251,7 @@ class _Site(Site):
         super().__init__(root)
 
     def startFactory(self) -> None:
-        """Do not begin to format the time of log entries once a second."""
+        """Skip the base class's timer, which updates the access log timestamp every second."""
 
     def log(self, request: http.Request) -> None:
-        """Nothing: a scrape every second is no news."""
+        """Suppress the access log."""

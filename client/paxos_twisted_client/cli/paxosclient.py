@@ -1,4 +1,4 @@
-"""`paxosclient counter.py …`: the client program of an application that has none of its own."""
+"""`paxosclient`: the generic command-line client for custom applications."""
 
 import click
 
@@ -14,10 +14,10 @@ from paxos_twisted_client.cli.main import client_program
 @click.argument("application", type=ApplicationType(), metavar="APPLICATION")
 @click.argument("words", nargs=-1, type=click.UNPROCESSED)
 def cli(application: str, words: tuple[str, ...]) -> None:
-    """Be a client of your own application.
+    """Run the client for a custom application.
 
-    APPLICATION is the path of a Python file, or the name of an installed module. docs/new-application.md shows how to
-    write one. `paxosclient APPLICATION --help` lists its commands.
+    APPLICATION is the path to a Python file or the name of an installed module; see docs/new-application.md. Run
+    `paxosclient APPLICATION --help` to list its commands.
     """
     app = APPLICATIONS[application]
     client_program(app.words()).main(words, prog_name=app.program)
@@ -25,5 +25,5 @@ def cli(application: str, words: tuple[str, ...]) -> None:
 
 @standard_streams()
 def main() -> None:
-    """The console script."""
+    """Run `paxosclient`."""
     cli.main(prog_name="paxosclient")

@@ -1,4 +1,4 @@
-"""The manual mode: a person types commands and is told what became of them."""
+"""The default manual mode: a read-eval-print loop for application commands."""
 
 import json
 
@@ -16,11 +16,11 @@ from paxos_twisted_client.renewing_session import EXIT_OK, EXIT_USAGE, Teller, a
 from paxos_twisted_client.session import OK, UNKNOWN
 
 RTTS_KEPT = 100_000
-"""Round-trip times kept for `status`; the oldest half goes beyond it."""
+"""Maximum number of round-trip times retained for `status`. Beyond it, the older half is discarded."""
 
 
 class Manual:
-    """One conversation."""
+    """A loop that reads commands, prompts for missing arguments and prints the results."""
 
     def __init__(
         self, side: ClientSide, pool: Pool, terminal: Terminal, out: Console, err: Console, *, is_json: bool = False
@@ -33,11 +33,11 @@ class Manual:
         self._err = err
         self._is_json = is_json
         self._rtts_ns: list[int] = []
-        self._told: set[str] = set()  # what was said of moves since the last answer
+        self._told: set[str] = set()  # Reconnect notices shown since the last result.
         self._code = EXIT_OK
 
     async def run(self) -> int:
-        """Talk until the end. Returns the exit code: 0 for a person, the worst one of a list of commands."""
+        """Process input until it ends. Return 0 on a terminal, or the highest exit code for piped input."""
         interactive = self._terminal.is_interactive
         if interactive:
             self._out.print(
@@ -66,14 +66,14 @@ class Manual:
         return EXIT_OK if interactive else self._code
 
     def on_move(self, move: Move) -> None:
-        """Tell the person that we change nodes. While nobody answers we go round and round: each text is said once."""
+        """Print a reconnect notice, suppressing repeats during an outage."""
         if move.text in self._told:
             return
         self._told.add(move.text)
         self._terminal.aside(lambda: print_line(self._err, Text(f"  {move.text}", style="dim")))
 
     async def _perform(self, words: list[str]) -> bool:
-        """One line. Returns False when it was the last one."""
+        """Execute one line of input, and return False if the user asked to quit."""
         word = words[0].lower() if words else ""
         if word in {"quit", "exit"}:
             return False
@@ -88,7 +88,7 @@ class Manual:
         return True
 
     async def _fill(self, form: Form) -> bool:
-        """Ask for what is missing. Returns False when the person changed their mind: an empty answer, or the end."""
+        """Prompt for missing arguments, and return False if the command is abandoned."""
         while (field := form.missing()) is not None:
             question = form.question(field)
             offered = tuple(verb.name for verb in self._side.verbs) if field == VERB else ()
@@ -122,7 +122,7 @@ class Manual:
         if request.outcome == OK and self._side.did(request.op, request.result):
             said = Text(sentence(self._side, request))
             if self._terminal.is_interactive:
-                gap = "\n" if "\n" in said.plain else "  "  # a list's time is not part of its last line
+                gap = "\n" if "\n" in said.plain else "  "  # Put the time on its own line after a listing.
                 said.append(f"{gap}({rtt_ns / NS * 1000:.1f} ms)", style="dim")
             self._out.print(said, soft_wrap=True)
             if note := self._side.note(request.op, request.result):

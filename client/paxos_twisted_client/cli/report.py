@@ -1,4 +1,4 @@
-"""What a bench has measured, as tables for people and as JSON for programs."""
+"""Benchmark reports in table and JSON form."""
 
 import json
 from collections.abc import Sequence
@@ -29,8 +29,11 @@ MS = 1_000_000
 
 
 def bench_json(bench: Bench) -> dict[str, Any]:
-    """Everything that was measured. Times are milliseconds where the key says so, else seconds; `_ns` are readings of
-    the monotonic clock of this host, as in the history."""
+    """Return all measurements as a JSON object.
+
+    Durations are in seconds unless the key specifies milliseconds. Keys that end in `_ns` are readings of this host's
+    monotonic clock, as in histories.
+    """
     now_ns, plan = monotonic_ns(), bench.plan
     answered = sum(client.answered for client in bench.clients)
     shared = len(bench.pools) < len(bench.clients) * plan.spread
@@ -91,8 +94,11 @@ def bench_json(bench: Bench) -> dict[str, Any]:
 
 
 def bench_exit_code(bench: Bench) -> int:
-    """5 when a file could not be written; 0 when every request was answered, 4 when the outcome of one is unknown,
-    else 1."""
+    """Return the benchmark's exit code.
+
+    In order of precedence, it is 5 if an output file could not be written, 4 if a request is unfinished or its outcome
+    is unknown, 1 if a request was not applied, and 0 otherwise.
+    """
     if bench.unwritten:
         return EXIT_UNWRITTEN
     unanswered = bench.total - bench.ended
@@ -102,7 +108,7 @@ def bench_exit_code(bench: Bench) -> int:
 
 
 def print_json(bench: Bench, console: Console) -> None:
-    """The report as one JSON object."""
+    """Print the report as one JSON object."""
     console.file.write(json.dumps(bench_json(bench), indent=2) + "\n")
 
 
@@ -157,7 +163,7 @@ def _print_summary(bench: Bench, console: Console, completed: int) -> None:
 
 
 def _failure(mark: Mark) -> str:
-    """How a command failed; "" when it did not, or still runs."""
+    """Describe a trigger command's failure, or return "" if it has not failed."""
     code = None if mark.process is None else mark.process.poll()
     if not code:
         return ""
@@ -212,7 +218,7 @@ def _worst(bench: Bench) -> BenchClient:
 
 
 def _gap(bench: Bench) -> dict[str, Any]:
-    """The longest gap of any client, and how much of it that client spent waiting for timeouts."""
+    """Return the longest gap of any client, including the fraction spent waiting for timeouts."""
     client = _worst(bench)
     length_ns, end_ns = client.gap.longest_ns, client.gap.longest_end_ns
     waits = [

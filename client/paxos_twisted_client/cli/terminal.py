@@ -1,4 +1,4 @@
-"""Where the manual mode reads its lines: a terminal with history and completion, or a pipe."""
+"""Input sources for manual mode: an interactive terminal with history and completion, or a pipe."""
 
 import asyncio
 import queue
@@ -23,34 +23,34 @@ from paxos_twisted.common.user_dirs import own_folder
 
 
 class Cancelled(Exception):
-    """The person pressed Ctrl-C: forget what was begun."""
+    """The user pressed Ctrl-C to discard the current command."""
 
 
 def print_line(console: Console, line: Text) -> None:
-    """Print a line: on a terminal broken between words, into a pipe or a file as it is."""
+    """Print a line, word-wrapped on a terminal and unwrapped otherwise."""
     console.print(line, soft_wrap=not console.is_terminal)
 
 
 class Terminal(Protocol):
-    """Something that can be asked for a line."""
+    """A source of input lines. Its read methods raise `PromptCanceledError` on Ctrl-C."""
 
     is_interactive: bool
 
     async def command(self) -> str | None:
-        """The next command, None at the end. Raises Cancelled."""
+        """Return the next command line, or None at the end of input."""
         ...
 
     async def answer(self, question: str, words: Iterable[str]) -> str | None:
-        """The answer to a question, None at the end. `words` are offered for completion. Raises Cancelled."""
+        """Prompt with `label` and return the response, or None at the end of input."""
         ...
 
     def aside(self, show: Callable[[], None]) -> None:
-        """Print something at any time, without disturbing what is being typed."""
+        """Call `show` to print output without disturbing the line being edited."""
         ...
 
 
 class PipeTerminal:
-    """Lines from a pipe or a file, read by a thread as they are wanted: a file cannot be watched by a reactor."""
+    """Input from a pipe or file. A thread reads lines on demand, because a reactor cannot poll regular files."""
 
     is_interactive = False
 
@@ -58,22 +58,21 @@ class PipeTerminal:
         self._reactor = reactor
         self._file = file
         self._wanted: queue.SimpleQueue[Deferred[str | None]] = queue.SimpleQueue()
-        # A daemon, so that a line that never comes does not keep the program alive.
+        # Use a daemon thread, so that a blocked read does not prevent the process from exiting.
         threading.Thread(target=self._read, name="stdin", daemon=True).start()
 
     async def command(self) -> str | None:
-        """The next line that is neither empty nor a comment (#)."""
+        """Return the next line that is neither blank nor a `#` comment, or None at the end of input."""
         while (line := await self._line()) is not None:
             if line.strip() and not line.lstrip().startswith("#"):
                 return line.strip()
         return None
 
     async def answer(self, question: str, words: Iterable[str]) -> str | None:
-        """The next line. Questions are not printed: nobody reads them."""
+        """Return the next line without printing a prompt."""
         return await self._line()
 
     def aside(self, show: Callable[[], None]) -> None:
-        """Nothing is being typed."""
         show()
 
     async def _line(self) -> str | None:
@@ -92,13 +91,18 @@ class PipeTerminal:
 
 
 class PromptTerminal:
-    """A terminal. Needs a reactor that runs on asyncio."""
+    """An interactive terminal. It requires the asyncio reactor."""
 
     is_interactive = True
 
     def __init__(self, name: str, words: dict[str, str], toolbar: Callable[[], str]) -> None:
-        """`name` stands before the prompt; `words` are the commands with a short explanation each; `toolbar` is shown
-        at the bottom."""
+        """Set up the prompts.
+
+        Args:
+            name: The application name, used for the prompt and the history file.
+            completions: The command names, mapped to their help text.
+            toolbar: Returns the text of the bottom toolbar.
+        """
         self._prompt = HTML("<b><ansicyan>{}&gt;</ansicyan></b> ").format(name)
         self._toolbar = toolbar
         self._commands: PromptSession[str] = PromptSession(
@@ -109,7 +113,7 @@ class PromptTerminal:
             complete_while_typing=False,
             bottom_toolbar=self._bottom,
             refresh_interval=0.5,
-            interrupt_exception=Cancelled,  # asyncio lets a KeyboardInterrupt end the whole loop
+            interrupt_exception=Cancelled,  # A KeyboardInterrupt would stop the asyncio loop.
         )
         self._answers: PromptSession[str] = PromptSession(
             history=InMemoryHistory(),
@@ -119,19 +123,16 @@ class PromptTerminal:
         )
 
     def erase_lines(self) -> None:
-        """A line disappears once it is typed: the program shows what became of it."""
+        """Erase each line once it is submitted, for screens that echo it themselves."""
         self._commands.app.erase_when_done = True
 
     async def command(self) -> str | None:
-        """A line at the main prompt."""
         return await self._ask(self._commands, self._prompt, None)
 
     async def answer(self, question: str, words: Iterable[str]) -> str | None:
-        """A line behind a question."""
         return await self._ask(self._answers, f"  {question}: ", _Words(dict.fromkeys(words, "")))
 
     def aside(self, show: Callable[[], None]) -> None:
-        """Above the prompt, if there is one now."""
         if get_app_or_none() is None:
             show()
         else:
@@ -139,7 +140,7 @@ class PromptTerminal:
 
     async def _ask(self, session: "PromptSession[str]", text: Any, completer: Completer | None) -> str | None:
         arguments: dict[str, Any] = {} if completer is None else {"completer": completer}
-        # Twisted owns the signal handlers; in raw mode Ctrl-C comes as a key anyhow.
+        # Twisted manages the signal handlers. In raw mode, Ctrl-C arrives as a key press anyway.
         prompt = session.prompt_async(text, handle_sigint=False, **arguments)
         try:
             return await Deferred.fromFuture(asyncio.ensure_future(prompt))
@@ -151,7 +152,7 @@ class PromptTerminal:
 
 
 class _Words(Completer):
-    """Completes the first word of a line."""
+    """A completer for the first word of a line."""
 
     def __init__(self, words: dict[str, str]) -> None:
         self._words = words
@@ -166,7 +167,7 @@ class _Words(Completer):
 
 
 def _history(name: str) -> History:
-    """Typed commands, kept in the user's own folder."""
+    """Open the user's command history file, falling back to an in-memory history."""
     try:
         path = own_folder() / f"{name}client-history"
         path.touch(mode=0o600)

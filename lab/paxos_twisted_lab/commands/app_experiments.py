@@ -1,4 +1,4 @@
-"""The stories of paxoscluster about chats and auctions: all-in-one runs, and the experiments of our sources."""
+"""The `paxoscluster` commands that run the chat and auction experiments."""
 
 import re
 from concurrent.futures import ProcessPoolExecutor
@@ -19,7 +19,7 @@ from paxos_twisted_lab.experiments import chat as chats
 from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.report.model import Run
 
-# These runs are about primaries that die: a leaderless engine has none. (paxoscluster soak breaks that one.)
+# These experiments kill the leader, so they exclude EPaxos. Use `paxoscluster soak` to test that engine.
 _engine = click.option(
     "--engine",
     type=click.Choice([name for name in ENGINES if name != "epaxos"]),
@@ -34,7 +34,7 @@ _auction_world = needs_processes("it runs the program auctionclient")
 
 
 def play_chat(title: str, show: Show | None = None, *, directory: Path | None, f: int = 1, **about: Any) -> Run:
-    """One experiment of the chat. `about`: arguments of the story, `engine` and `seed`."""
+    """Run one chat experiment. `options` contains the script's arguments, and optionally `engine` and `seed`."""
     cluster = {"engine": about.pop("engine", "multipaxos"), "seed": about.pop("seed", None), "application": "chat"}
 
     def prepare(cluster: LocalCluster) -> None:
@@ -66,14 +66,14 @@ def play_chat(title: str, show: Show | None = None, *, directory: Path | None, f
 def chat(
     timeout: float | None, skip_slots: str | None, config: Path | None, report: Path | None, output: str, **about: Any
 ) -> None:
-    """Run a chat, and compare the logs of all nodes."""
+    """Run a chat workload and compare the nodes' logs."""
     skips, f = _slots(skip_slots), about["f"]
     if about["kills"] > f:
         raise click.UsageError(
             f"--kills: {about['kills']} dead replicas of {2 * f + 1} leave no majority; -f {about['kills']} would do"
         )
     if skips:
-        about["kills"] = 1  # whoever skipped them must go, or nothing behind them is ever applied
+        about["kills"] = 1  # Only a new leader fills the gaps, and nothing after them is applied until then.
         if about["clients"] < chats.clients_needed(skips):
             raise click.UsageError(
                 f"--skip-slots: with {about['clients']} clients, each of which waits for its answer, nothing would "
@@ -93,14 +93,14 @@ def chat(
 @click.option("--output", type=click.Choice(["table", "json"]), default="table", show_default=True)
 @_chat_world
 def chat_tests(messages: int, clients: int, only: tuple[int, ...], output: str) -> None:
-    """Play the five experiments of the chat text.
+    """Run the five experiments of the chat assignment.
 
-    1 normal operation; 2 the leader dies; 3 it dies f times; 4 skipped slots become no-ops; 5 messages are lost. Each
-    uses a cluster of its own, and compares the logs of all nodes.
+    They are: (1) normal operation, (2) a leader crash, (3) f leader crashes, (4) skipped slots and (5) message loss.
+    Each starts a new cluster and compares the logs of all nodes.
     """
     out = Console(markup=False, highlight=False, quiet=output == "json")
     runs = []
-    # A process for each, as Twisted's reactor runs only once in one.
+    # Twisted's reactor cannot be restarted, so each experiment needs its own process.
     with ProcessPoolExecutor(1, get_context("spawn"), max_tasks_per_child=1) as pool:
         for title, about in chats.EXPERIMENTS.items():
             if not only or int(title[0]) in only:
@@ -139,9 +139,9 @@ def _slots(text: str | None) -> tuple[int, ...]:
 @_auction_world
 @story_options
 def auction(bidders: int, seconds: float, kills: int, every: int, answer_delay: int, **options: Any) -> None:
-    """Run an auction while the leader is killed.
+    """Run an auction while killing the leader.
 
-    No confirmed bid may be lost, and there must be one winner.
+    Checks that no acknowledged bid is lost and that there is exactly one winner.
     """
 
     def prepare(cluster: LocalCluster) -> None:
@@ -158,6 +158,6 @@ def auction(bidders: int, seconds: float, kills: int, every: int, answer_delay: 
 @_auction_world
 @story_options
 def auction_steps(**options: Any) -> None:
-    """Play the twelve steps of the auction text."""
+    """Run the twelve steps of the auction assignment."""
     title = "The twelve steps of the auction's text"
     tell("auction-steps", title, auctions.steps, application="auction", **options)

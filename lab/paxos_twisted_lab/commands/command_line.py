@@ -1,4 +1,4 @@
-"""Options that the commands of paxoscluster share."""
+"""Options shared by the `paxoscluster` commands."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -13,7 +13,7 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 def directory_option(function: Function) -> Function:
-    """Add --dir. Without it, a command looks for its cluster as clients do; only `up` makes one here."""
+    """Add the `--dir` option. Every command except `up` defaults to discovering the cluster as clients do."""
     is_new = function.__name__ == "up"
     return click.option(
         "--dir",
@@ -27,7 +27,7 @@ def directory_option(function: Function) -> Function:
 
 
 def f_option(function: Function) -> Function:
-    """Add -f."""
+    """Add the `-f` option, which sets the number of failures to tolerate."""
     most = (NODES_MAX - 1) // 2
     return click.option(
         "-f", "f", type=click.IntRange(1, most), default=1, show_default=True, help="Nodes that may fail, of 2f+1."

@@ -1,4 +1,4 @@
-"""The stories of paxoscluster, each on a cluster of its own: demo, soak, failover, course, and one's own."""
+"""The `paxoscluster` commands `demo`, `soak`, `failover`, `epaxos-examples` and `experiment`."""
 
 import contextlib
 import inspect
@@ -41,7 +41,7 @@ from paxos_twisted_lab.report.terminal import WIDTH, Progress
 @inventory_option
 @story_options
 def demo(clients: int, requests: int, kill_at: int | None, profile: str, svg: Path | None, **options: Any) -> None:
-    """Kill the leader under load, and see that nothing is lost."""
+    """Kill the leader under load and verify that no data is lost."""
     total = clients * requests
     if kill_at is not None and kill_at > total:
         raise click.UsageError(f"--kill-at: there are only {total} requests")
@@ -69,7 +69,7 @@ def demo(clients: int, requests: int, kill_at: int | None, profile: str, svg: Pa
 
 
 def _now_try() -> Table:
-    """What to do next. As it can be typed: after `make demo` the shell does not find our programs yet."""
+    """Build a table of suggested commands, with explicit paths if the programs are not on `PATH`."""
     started = Path(min(sys.argv[0], os.path.relpath(sys.argv[0]), key=len))
     where = "" if shutil.which(started.name) else f"{started.parent}/"
     table = Table(title="Now try", title_justify="left", title_style="bold", show_header=False, box=None)
@@ -102,12 +102,12 @@ def _now_try() -> Table:
 @inventory_option
 @story_options
 def soak(rounds: int | None, seconds: float | None, kinds: tuple[str, ...], overlap: float, **options: Any) -> None:
-    """Break a cluster at random, and check everything.
+    """Inject random faults under load and check correctness.
 
-    Whatever happens to a cluster in years happens under load: nodes are killed, frozen, cut off and replaced, disks are
-    full, clocks are wrong, versions change. After every few faults all data is read: answers must be linearizable, each
-    request must have taken effect once, and all nodes must be equal. Now and then a backup is restored as a second
-    cluster. The first violation ends the soak with exit code 3, and keeps all logs and data.
+    Faults include crashes, pauses, partitions, node replacement, full disks, clock skew and upgrades. After every few
+    faults, the test reads all data and checks that the history is linearizable, that each request was applied exactly
+    once, and that the replicas are identical. It also periodically restores a backup into a second cluster. On the
+    first violation, it exits with code 3 and keeps all logs and data.
     """
     if rounds is None and seconds is None:
         rounds = 100
@@ -135,16 +135,16 @@ def soak(rounds: int | None, seconds: float | None, kinds: tuple[str, ...], over
 @inventory_option
 @story_options
 def failover(times: int, kind: str, clients: int, **options: Any) -> None:
-    """Measure how long clients wait after a fault.
+    """Measure the client outage caused by a fault.
 
     \b
     kill           kill -9 the leader
-    freeze         SIGSTOP the leader
+    pause          SIGSTOP the leader
     stop           SIGTERM the leader (a planned restart)
     restart        SIGTERM a follower
     kill-follower  kill -9 a follower
 
-    Each wait is split into phases (docs/fault-injection.md). The exit code is 3 if clients wait longer than promised.
+    Each outage is split into phases (see docs/fault-injection.md). The exit code is 3 if an outage exceeds its limit.
     """
 
     async def story(play: Play) -> None:
@@ -159,9 +159,9 @@ def failover(times: int, kind: str, clients: int, **options: Any) -> None:
 @world_option
 @story_options
 def course(**options: Any) -> None:
-    """Play the three situations of the EPaxos course.
+    """Run the three examples from the EPaxos assignment.
 
-    Replicas are numbered from 0 as in the text: replica 0 is node 1. docs/teaching.md explains the output.
+    Replicas are numbered from 0 as in the assignment, so replica 0 is node 1. docs/teaching.md explains the output.
     """
     options["f"] = COURSE_NODES // 2
     title = "The situations of the EPaxos course"
@@ -176,10 +176,10 @@ def course(**options: Any) -> None:
 @inventory_option
 @story_options
 def experiment(file: Path, **options: Any) -> None:
-    """Run an experiment of your own.
+    """Run a custom experiment script.
 
-    FILE is a Python file with a function of the same name: `async def twice(play)` in twice.py. docs/architecture.md
-    has an example.
+    FILE must define a coroutine function with the same name as the file, such as `async def twice(experiment)` in
+    twice.py. See docs/architecture.md for an example.
     """
     story = runpy.run_path(str(file)).get(file.stem)
     if not inspect.iscoroutinefunction(story):
@@ -189,7 +189,7 @@ def experiment(file: Path, **options: Any) -> None:
 
 @contextlib.contextmanager
 def _ending_with_picture(console: Console, svg: Path | None) -> Iterator[None]:
-    """Save what the console has shown, however it ends."""
+    """Save the console output to `svg` on exit, even after an exception."""
     try:
         yield
     finally:

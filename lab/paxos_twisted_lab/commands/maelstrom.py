@@ -1,4 +1,4 @@
-"""`paxoscluster judge`: programs of others, in any language, as nodes of a cluster that goes through bad times."""
+"""`paxoscluster maelstrom`: fault injection tests for programs that implement the Maelstrom protocol."""
 
 import asyncio
 import contextlib
@@ -36,7 +36,7 @@ WORKLOADS: Final[dict[str, type[Workload]]] = {
 }
 
 INDENT: Final = " " * 10
-"""Before all that is said about a trial."""
+"""Indentation of the details below a test case's heading."""
 
 
 @click.command()
@@ -76,10 +76,10 @@ def judge(
     directory: Path | None,
     output: str,
 ) -> None:
-    """Judge programs that speak the protocol of Maelstrom.
+    """Test programs that implement the Maelstrom protocol.
 
-    Each PROGRAM is started as several nodes. Clients, network and faults come from here. There is a point for each
-    trial that the nodes pass. docs/linearizability.md explains it.
+    Each PROGRAM is started once per node. This command provides the clients, network and faults, and awards one point
+    for each test case that passes. See docs/linearizability.md.
     """
     seed = secrets.randbelow(2**31) if seed is None else seed
     out = Console(markup=False, highlight=False, soft_wrap=True, quiet=output == "json")
@@ -90,7 +90,7 @@ def judge(
     with folder_for("judge", directory) as (folder, keep):
         try:
             reports = asyncio.run(_judge_all(programs, task, jobs, folder, out))
-        except ExceptionGroup as errors:  # asyncio's wrapping, for example of the end of a pipe to `head`
+        except ExceptionGroup as errors:  # TaskGroup wraps errors, such as a broken pipe on stdout.
             raise errors.exceptions[0] from None
         verdict = worst_of(report.verdict for report in reports)
         if verdict is not Verdict.OK:
@@ -107,30 +107,30 @@ def judge(
 
 
 class Report(NamedTuple):
-    """What came of one submission."""
+    """The test results for one program."""
 
     program: str
     outcomes: Sequence[Outcome]
 
     @property
     def verdict(self) -> Verdict:
-        """The worst one."""
+        """The worst verdict of any test case."""
         return worst_of(one.verdict for one in self.outcomes)
 
     @property
     def points(self) -> int:
-        """Trials that it has stood."""
+        """The number of test cases that passed."""
         return sum(one.verdict is Verdict.OK for one in self.outcomes)
 
     def as_json(self) -> dict[str, Any]:
-        """For programs."""
+        """Return the report as a JSON-serializable dict."""
         trials = [_as_json(one) for one in self.outcomes]
         points = {"points": self.points, "points_max": len(trials)}
         return {"program": self.program, "verdict": self.verdict, **points, "trials": trials}
 
 
 async def _judge_all(programs: Sequence[str], task: Task, jobs: int, folder: Path, out: Console) -> list[Report]:
-    """Judge some at the same time, and tell of one after the other."""
+    """Test up to `jobs` programs concurrently, and print the results in input order."""
     gate = asyncio.Semaphore(jobs)
     moving = Console(stderr=True, markup=False, quiet=out.quiet)
     reports = []
@@ -160,7 +160,7 @@ async def _judge_all(programs: Sequence[str], task: Task, jobs: int, folder: Pat
 
 
 def _tell(outcome: Outcome, out: Console, *, is_shown: bool) -> None:
-    """What a trial has shown, for people. `is_shown`: also why, message by message."""
+    """Print the result of a test case, including its counterexample if `show_trace` is set."""
     mark, style = MARKS[outcome.verdict], STYLES[outcome.verdict]
     out.print(Text.assemble((f"{mark} {outcome.trial:<8}", style), about(outcome.trial)))
     is_well = outcome.verdict is Verdict.OK

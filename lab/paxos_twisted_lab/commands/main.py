@@ -1,4 +1,4 @@
-"""The commands of `paxoscluster`: a whole cluster on this machine, to play with, to show, and to torture."""
+"""The `paxoscluster` entry point, and its commands for managing a local cluster."""
 
 import signal
 import sys
@@ -41,7 +41,7 @@ PLACES: Final = {
     "ui": ("page",),
     "experiments": ("course", "demo", "experiment", "failover", "soak"),
 }
-"""Where the other commands are. They take longer to load than the nodes to start."""
+"""Commands by defining module. These are imported lazily, because importing them is slower than starting a node."""
 
 ELSEWHERE: Final = {
     name: f"{__package__}.{module}:{name.replace('-', '_')}" for module, names in PLACES.items() for name in names
@@ -54,7 +54,7 @@ SPELLINGS: Final = {
     "-skip_slots": Spelling("--skip-slots"),
     "-client_n": Spelling("--clients"),
 }
-"""Options of the all-in-one run as the chat's text writes them."""
+"""Option aliases that match the spelling in the chat assignment."""
 
 
 @click.group(
@@ -65,28 +65,28 @@ SPELLINGS: Final = {
 )
 @click.version_option(__version__, "-V", "--version", prog_name="paxoscluster")
 def cli() -> None:
-    """Run a cluster on this machine, and break it.
+    """Run a local cluster and inject faults into it.
 
     \b
-      paxoscluster demo                   watch a leader die
-      paxoscluster up                     run a cluster until ctrl-C
-      paxoscluster page                   watch it in a browser, and use it
-      bankclient                          use it, from another terminal
-      paxoscluster kill leader            ... and break it
+      paxoscluster demo                   demonstrate a leader failover
+      paxoscluster up                     run a cluster until Ctrl-C
+      paxoscluster ui                     open the web UI
+      bankclient                          connect from another terminal
+      paxoscluster kill leader            crash the leader
 
     \b
-    The other programs:
-      bankclient, kvclient, chatclient, auctionclient    use an application
-      paxosclient    use an application of your own
-      paxosctl       inspect and control any cluster
-      paxosnode      run one node, on a machine of your own
-      paxossim       simulate clusters, in virtual time
+    Related programs:
+      bankclient, kvclient, chatclient, auctionclient    application clients
+      paxosclient    client for custom applications
+      paxosctl       inspect and administer a cluster
+      paxosnode      run a single node
+      paxossim       simulate clusters in virtual time
     """
 
 
 @standard_streams()
 def main() -> None:
-    """The console script."""
+    """Run the `paxoscluster` console script."""
     try:
         cli.main(respell(sys.argv[1:], SPELLINGS), prog_name="paxoscluster")
     except (ClusterError, IdentityError, OSError) as error:
@@ -95,7 +95,7 @@ def main() -> None:
         fail("\n".join(error.problems), 2)
 
 
-# A cluster to play with.
+# Cluster management commands
 
 
 @cli.command()
@@ -115,9 +115,10 @@ def main() -> None:
 @click.option("--detach", is_flag=True, help="Run in the background. `down` stops the nodes.")
 @click.option("--watch", "is_watched", is_flag=True, help="Show the messages of the nodes, like `paxosctl watch`.")
 def up(directory: Path, detach: bool, is_watched: bool, **about: Any) -> None:
-    """Start a cluster, and keep its data for the next time.
+    """Start a cluster, creating it if necessary.
 
-    Without --dir, one with another application, engine or size lies beside the first one: clusters/kv.
+    Data persists between runs. Without --dir, a cluster with a different application, engine or size gets its own
+    directory, such as clusters/kv.
     """
     directory = _place(directory, about)
     cluster = _made(directory, dies_with_us=not detach, **about)
@@ -138,7 +139,7 @@ def up(directory: Path, detach: bool, is_watched: bool, **about: Any) -> None:
 
 
 def _check_ports(cluster: LocalCluster) -> None:
-    """Another cluster at our ports would answer in place of ours. A node alone may fail, whoever has its port."""
+    """Fail if the ports of a majority of nodes are in use, since another cluster could be mistaken for this one."""
     taken = [
         node.id
         for node in cluster.config.nodes
@@ -152,7 +153,7 @@ def _check_ports(cluster: LocalCluster) -> None:
 
 
 def _place(directory: Path, about: Mapping[str, Any]) -> Path:
-    """Where the cluster lies if nobody says that: the first one in LOCAL_DIRECTORY, others beside it."""
+    """Return `directory`, or a sibling if it is the default and holds a cluster with different options."""
     is_named = click.get_current_context().get_parameter_source("directory") is not click.core.ParameterSource.DEFAULT
     if is_named or not (directory / CONFIG).exists() or _fits(load(directory / CONFIG), about):
         return directory
@@ -163,7 +164,7 @@ def _place(directory: Path, about: Mapping[str, Any]) -> Path:
 
 
 def _fits(config: Config, about: Mapping[str, Any]) -> bool:
-    """Whether a cluster is what the command line asks for."""
+    """Return whether `config` matches the options that were given on the command line."""
     source = click.get_current_context().get_parameter_source
     there = {
         "f": (len(config.members) - 1) // 2,
@@ -178,11 +179,12 @@ def _made(directory: Path, *, dies_with_us: bool, **about: Any) -> LocalCluster:
     source = click.get_current_context().get_parameter_source
     if not (directory / CONFIG).exists():
         if source("base_port") is not click.core.ParameterSource.COMMANDLINE:
-            about["base_port"] += 10 * len(list(directory.parent.glob(f"*/{CONFIG}")))  # they may run again, too
+            # Avoid the ports of sibling clusters, even stopped ones.
+            about["base_port"] += 10 * len(list(directory.parent.glob(f"*/{CONFIG}")))
         return LocalCluster.create(directory, dies_with_us=dies_with_us, **about)
     config = load(directory / CONFIG)
     if config.is_encrypted:
-        make_certificates(config)  # the cluster may be older than its certificates, or they are about to end
+        make_certificates(config)  # Certificates may be missing or about to expire.
     cluster = LocalCluster(directory, dies_with_us=dies_with_us)
     shared = cluster.config.shared
     if not _fits(config, about):
@@ -195,26 +197,25 @@ def _made(directory: Path, *, dies_with_us: bool, **about: Any) -> LocalCluster:
 
 
 class _Stopped(BaseException):
-    """Somebody wants us to stop."""
+    """A signal requested shutdown."""
 
 
 def _show_served(cluster: LocalCluster, console: Console) -> None:
-    """Wait until clients are served, by all nodes or at least by a majority, and show the nodes."""
+    """Wait until the cluster is available, tolerating a minority of failed nodes, and print the node table."""
     cluster.wait_ready(may_fail=(len(cluster.members) - 1) // 2)
     _warn_of_failures(cluster, console)
     console.print(cluster_screen(cluster.config.shared.cluster, cluster.wait_served(), _states(cluster)))
 
 
 def _warn_of_failures(cluster: LocalCluster, console: Console) -> None:
-    """On stderr; on a terminal through `console`, which then draws its table below."""
+    """Warn about nodes that exited with an error. On a terminal, use `console` to keep its live table intact."""
     for text in cluster.take_failures():
         where = console if console.is_terminal else Console(stderr=True, markup=False, highlight=False)
         where.print(Text(f"warning: {text}", "yellow"), soft_wrap=True)
 
 
 def _run(cluster: LocalCluster, directory: Path, console: Console, *, is_watched: bool) -> None:
-    """Show the nodes, or what they say, until somebody stops us, and stop them in order; or until another command takes
-    them down."""
+    """Display the node table or message trace until a signal arrives or another command stops the cluster."""
 
     def stop(_number: int, _frame: FrameType | None) -> NoReturn:
         raise _Stopped
@@ -241,7 +242,7 @@ def _run(cluster: LocalCluster, directory: Path, console: Console, *, is_watched
         console.print(Text("another command has taken the nodes down", "dim"))
     except _Stopped:
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-            signal.signal(number, signal.SIG_DFL)  # a second ctrl-C ends us, and with us the nodes
+            signal.signal(number, signal.SIG_DFL)  # A second Ctrl-C kills this process and its nodes.
         console.print(Text("stopping ...", "dim"))
         late = cluster.stop(*cluster.ours())
         console.print(Text(f"killed: nodes {_listed(late)}" if late else "all nodes have stopped", "dim"))
@@ -250,7 +251,10 @@ def _run(cluster: LocalCluster, directory: Path, console: Console, *, is_watched
 @cli.command()
 @directory_option
 def status(directory: Path) -> None:
-    """Show the nodes and their processes. The exit code is 4 when no client is served."""
+    """Show the status of each node.
+
+    The exit code is 4 if the cluster is unavailable.
+    """
     cluster = LocalCluster(directory)
     statuses = cluster.statuses()
     Console(markup=False, highlight=False).print(
@@ -263,7 +267,7 @@ def status(directory: Path) -> None:
 @click.argument("nodes", nargs=-1, required=True, metavar="ID|leader|all …")
 @directory_option
 def kill(nodes: tuple[str, ...], directory: Path) -> None:
-    """Kill nodes with kill -9, like a crash."""
+    """Crash nodes with SIGKILL."""
     cluster = LocalCluster(directory)
     _said("killed", cluster.kill(*_meant(cluster, nodes)))
     _say_how_to_undo("restart", directory)
@@ -273,7 +277,10 @@ def kill(nodes: tuple[str, ...], directory: Path) -> None:
 @click.argument("nodes", nargs=-1, required=True, metavar="ID|leader|all …")
 @directory_option
 def freeze(nodes: tuple[str, ...], directory: Path) -> None:
-    """Stop nodes without closing their connections. `thaw` ends it."""
+    """Suspend nodes with SIGSTOP.
+
+    Their connections stay open. Use `resume` to undo this.
+    """
     cluster = LocalCluster(directory)
     _said("frozen", cluster.freeze(*_meant(cluster, nodes)))
     _say_how_to_undo("thaw", directory)
@@ -283,7 +290,7 @@ def freeze(nodes: tuple[str, ...], directory: Path) -> None:
 @click.argument("nodes", nargs=-1, metavar="[ID|all] …")
 @directory_option
 def thaw(nodes: tuple[str, ...], directory: Path) -> None:
-    """Let frozen nodes go on: all, or those that are named."""
+    """Resume paused nodes (all by default)."""
     cluster = LocalCluster(directory)
     frozen = [node for node in _meant(cluster, nodes or ("all",)) if cluster.state(node) == FROZEN]
     _said("thawed", cluster.thaw(*frozen))
@@ -294,7 +301,7 @@ def thaw(nodes: tuple[str, ...], directory: Path) -> None:
 @directory_option
 @click.option("--kill", "is_crash", is_flag=True, help="Use kill -9 instead of a clean stop.")
 def restart(nodes: tuple[str, ...], directory: Path, is_crash: bool) -> None:
-    """Start the dead nodes, or restart those that are named."""
+    """Restart the given nodes, or start all stopped nodes."""
     cluster = LocalCluster(directory, dies_with_us=False)
     meant = _meant(cluster, nodes or ("all",))
     dead = [node for node in meant if cluster.state(node) == GONE]
@@ -309,7 +316,7 @@ def restart(nodes: tuple[str, ...], directory: Path, is_crash: bool) -> None:
 
 
 def _start(cluster: LocalCluster, nodes: list[NodeId]) -> None:
-    """Start nodes, and wait until they serve; unless too few run for that."""
+    """Start nodes, and wait until they are ready if a quorum is running."""
     cluster.request_start(*nodes)
     for node in nodes:
         _wait_started(cluster, node)
@@ -324,7 +331,7 @@ def _start(cluster: LocalCluster, nodes: list[NodeId]) -> None:
 
 
 def _wait_started(cluster: LocalCluster, node: NodeId) -> None:
-    """The runner starts it, if there is one."""
+    """Wait for the node's process to appear, since a supervisor starts it asynchronously."""
     for _ in range(100):
         if cluster.state(node) != GONE:
             return
@@ -335,11 +342,11 @@ def _wait_started(cluster: LocalCluster, node: NodeId) -> None:
 @cli.command()
 @directory_option
 def down(directory: Path) -> None:
-    """Stop all nodes. Their data stays."""
+    """Stop all nodes and keep their data."""
     cluster = LocalCluster(directory)
     hit = cluster.alive()
     late = cluster.stop(*cluster.members)
-    cluster.disown()  # only now: nodes die with the program in the foreground, and were to stop in order
+    cluster.disown()  # Do this last: the supervisor exits in response, which would kill any running nodes.
     if not hit:
         click.echo("no node runs")
         return
@@ -350,11 +357,11 @@ def down(directory: Path) -> None:
     _say_how_to_undo("up", directory)
 
 
-# Inside.
+# Helpers
 
 
 def _meant(cluster: LocalCluster, words: tuple[str, ...]) -> list[NodeId]:
-    """The nodes that ids, "leader" and "all" mean."""
+    """Resolve node IDs, "leader" and "all" to a list of distinct nodes."""
     nodes: list[NodeId] = []
     for word in words:
         if word == "all":
@@ -385,7 +392,7 @@ def _said(what: str, nodes: list[NodeId]) -> None:
 
 
 def _say_how_to_undo(command: str, directory: Path) -> None:
-    """Only to people: a script or a bench that kills a node needs no advice."""
+    """Print the command that undoes an action, if stderr is a terminal."""
     if sys.stderr.isatty():
         where = "" if directory == Path(LOCAL_DIRECTORY) else f" --dir {directory}"
         click.echo(f"To undo this: paxoscluster {command}{where}", err=True)
@@ -396,13 +403,14 @@ def _listed(nodes: list[NodeId]) -> str:
 
 
 def _hints(cluster: LocalCluster, directory: Path, stop: str) -> Text:
-    """What to type next. `stop` is the command that stops the cluster, "" for ctrl-C."""
+    """Suggest commands to run next. `stop_command` is the subcommand that stops the cluster, or "" for Ctrl-C."""
     shared = cluster.config.shared
     victim = cluster.members[0] if shared.engine in LEADERLESS else "leader"
     is_found = directory == Path(LOCAL_DIRECTORY)
     where = "" if is_found else f" --dir {directory}"
     config = "" if is_found else f" --config {directory / CONFIG}"
-    places = [Path(LOCAL_DIRECTORY), Path(LOCAL_DIRECTORY).with_name(shared.application)]  # clients find these
+    # Clients discover these directories automatically.
+    places = [Path(LOCAL_DIRECTORY), Path(LOCAL_DIRECTORY).with_name(shared.application)]
     live = f"http://{cluster.apis[cluster.members[0]].address}/live"
     if cluster.config.is_encrypted and not cluster.config.has_open_pages:
         live = f"paxosctl live{config}"

@@ -1,4 +1,4 @@
-"""How commands tell a story: make its world, play it, write and print the report, end with the verdict."""
+"""Shared code for experiment commands: create a backend, run the script, report the results and exit."""
 
 import contextlib
 import json
@@ -29,10 +29,10 @@ from paxos_twisted_lab.simulator.backend import Simulated
 from paxos_twisted_lab.simulator.invariants import Violation
 
 EXIT_OF_VERDICT: Final = {Verdict.OK: EXIT_OK, Verdict.UNKNOWN: EXIT_UNKNOWN}
-"""Else `EXIT_VIOLATION`."""
+"""Exit codes by verdict. Any other verdict maps to `EXIT_VIOLATION`."""
 
 TELL_THEIR_OWN_END: Final = ("demo", "chat-tests")
-"""Other stories end with a word about their report."""
+"""Experiments whose output omits the hint about `--report`."""
 
 PROCESSES: Final = "processes"
 SIMULATED: Final = "simulated"
@@ -41,7 +41,7 @@ Command = TypeVar("Command", bound=Callable[..., Any])
 
 
 def story_options(command: Command) -> Command:
-    """What every story can be told."""
+    """Add the options that are common to the experiment commands."""
     for option in (
         click.option("--output", type=click.Choice(["table", "json"]), default="table", show_default=True),
         click.option(
@@ -72,7 +72,7 @@ world_option: Final = click.option(
 
 
 def needs_processes(why: str) -> Callable[[Command], Command]:
-    """The option --world of a story that runs only on processes: it says why."""
+    """Return a hidden `--backend` option that rejects the simulator, citing `reason`."""
 
     def check(_context: click.Context, _option: click.Parameter, world: str | None) -> None:
         if world == SIMULATED:
@@ -93,7 +93,7 @@ inventory_option: Final = click.option(
 
 
 def screen(out: Console) -> Screen:
-    """Every step on `out`; what moves, on stderr."""
+    """Create a reporter that prints steps to `console` and spinners to stderr."""
     return Screen(out, Console(stderr=True, markup=False))
 
 
@@ -108,7 +108,7 @@ def tell(
     output: str,
     **about: Any,
 ) -> NoReturn:
-    """`told`, then `end`."""
+    """Run an experiment, print its report, and exit with the code for its verdict."""
     out = console or Console(markup=False, highlight=False, quiet=output == "json")
     show = show or screen(out)
     end(told(name, title, story, show, **about), out, report, output, is_brief=show.is_detailed)
@@ -124,7 +124,7 @@ def told(
     directory: Path | None,
     **about: Any,
 ) -> Run:
-    """Play a story in a world that is made for it, see `made`. What is known of a bad end is kept."""
+    """Run a script on a backend from `open_backend`, keeping the files if it fails or is inconclusive."""
     seed = secrets.randbelow(2**31) if seed is None else seed
     with folder_for(name, directory) as (folder, keep), made(folder, seed, name, **about) as world:
         play = Play(world, name, title, seed, show)
@@ -146,7 +146,7 @@ def told(
 
 
 def end(run: Run, out: Console, report: Path | None, output: str, *, is_brief: bool = False) -> NoReturn:
-    """Write the report, print it, and end the program. `is_brief`: most of it was shown already."""
+    """Write and print the report, then exit. If `is_brief` is set, print only the verdict of passing scenarios."""
     if report is not None:
         write(run, report)
     if output == "json":
@@ -173,8 +173,7 @@ def made(
     f: int,
     **about: Any,
 ) -> Iterator[World]:
-    """A new cluster in `folder`, see `LocalCluster.create`. None of its processes is left in the end. Or that of an
-    inventory, as it is."""
+    """Yield a backend for an inventory, a simulation or a new local cluster, and clean it up afterward."""
     if inventory is not None:
         if world == SIMULATED:
             raise click.UsageError("--inventory names real machines, and --world simulated does not: leave one out")
@@ -193,7 +192,10 @@ def made(
 
 @contextlib.contextmanager
 def folder_for(name: str, directory: Path | None) -> Iterator[tuple[Path, Callable[[], object]]]:
-    """The folder that was named; or one that is gone afterwards, unless the function that comes with it was called."""
+    """Yield a working directory and a function that marks it to be kept.
+
+    If `directory` is None, a temporary directory is created. It is deleted on exit unless the function was called.
+    """
     folder = directory if directory is not None else Path(tempfile.mkdtemp(prefix=f"paxos-{name}-"))
     folder.mkdir(parents=True, exist_ok=True)
     kept = [folder] if directory is not None else []

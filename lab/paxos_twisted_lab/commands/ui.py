@@ -1,4 +1,4 @@
-"""`paxoscluster page`: the page server, in the foreground."""
+"""`paxoscluster ui`: the web UI server."""
 
 import secrets
 from pathlib import Path
@@ -30,9 +30,9 @@ PORT: Final = 7090
 @click.option("--port", type=click.IntRange(0, 65_535), default=PORT, show_default=True, help="0: any free one.")
 @directory_option
 def page(folders: tuple[Path, ...], port: int, directory: Path) -> None:
-    """Watch, use and break the cluster in a browser.
+    """Serve a web UI for observing and testing the cluster.
 
-    The lessons, and a game against the engine, need no cluster.
+    The lessons and the game do not require a running cluster.
     """
     try:
         parts: dict[str, Part] = {

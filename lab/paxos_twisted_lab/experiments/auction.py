@@ -1,4 +1,4 @@
-"""Auctions: the twelve steps of the text, and one whose primary is killed."""
+"""Auction experiments: the assignment's twelve-step walkthrough, and an auction with leader crashes."""
 
 from typing import Any, Final
 
@@ -25,11 +25,11 @@ STEPS: Final = (
     ("bob bids 300, too late", "--id bob bid 300", "over"),
     ("ann asks for the result", "--id ann status", "won by ann with 200 - you have won"),
 )
-"""What happens, what is typed, and part of what auctionclient must say."""
+"""`(description, auctionclient arguments or fault name, expected output substring)` for each step."""
 
 
 async def steps(play: Play) -> None:
-    """A crash of the leader in the middle of an auction, with the program that people type."""
+    """Run `STEPS` with the real `auctionclient` program, crashing the leader midway."""
     await play.begin(clients=0)
     for number, (what, typed, expected) in enumerate(STEPS, 1):
         said = ""
@@ -42,7 +42,7 @@ async def steps(play: Play) -> None:
 
 
 async def auction(play: Play, bidders: int = 50, seconds: float = 45.0, kills: int = 2, every_ms: int = 500) -> None:
-    """An auction with many bidders, during which the primary is killed several times, and comes back each time."""
+    """Run an auction with many bidders while repeatedly killing and restarting the leader."""
     await play.begin(clients=0)
     await _told(play, "start", "auction", f"{seconds:g}s")
     words = f"bidders --output json --count {bidders} --every {every_ms}ms --id bidder".split()
@@ -69,7 +69,7 @@ def _client(play: Play, *words: str) -> ClientRun:
 
 
 async def _told(play: Play, *words: str) -> str:
-    """What auctionclient prints, on stdout or stderr."""
+    """Run `auctionclient` and return its stdout and stderr on one line, without parenthesized notices."""
     with _client(play, *words) as run:
         await deferToThread(run.wait, ANSWER_S)
         text = run.output.read_text() + run.errors.read_text()

@@ -1,6 +1,6 @@
-"""The chat's experiments: all is well, primaries die, slots are skipped, messages are lost.
+"""Chat experiments: normal operation, leader crashes, skipped slots and message loss.
 
-Every node writes what it applies into a log of its own; in the end these logs are compared, slot by slot.
+Each node writes the commands that it applies to a log file. At the end, the logs are compared slot by slot.
 """
 
 from collections.abc import Sequence
@@ -14,7 +14,7 @@ from paxos_twisted_lab.experiment import ASK_S, Play
 from paxos_twisted_lab.local.cluster import LocalCluster
 
 VOTES_S: Final = 1.0
-"""When nobody was answered for so long, all clients wait, and what they have asked for was voted on."""
+"""Time without replies after which all clients are assumed to be blocked, with their commands accepted."""
 
 EXPERIMENTS: Final[dict[str, dict[str, Any]]] = {
     **{f"1 normal operation, f = {f}": {"f": f} for f in (1, 2, 3)},
@@ -23,11 +23,11 @@ EXPERIMENTS: Final[dict[str, dict[str, Any]]] = {
     "4 skipped slots become no-ops": {"kills": 1, "skip_slots": (4, 7, 8)},
     **{f"5 {percent} % of all messages are lost": {"loss": percent / 100, "read_s": 0.4} for percent in (1, 5, 10, 20)},
 }
-"""Those of the text: what is other than usual."""
+"""The assignment's experiments, as a mapping from title to non-default options."""
 
 
 def prepare(cluster: LocalCluster, loss: float = 0.0, skip_slots: Sequence[int] = ()) -> None:
-    """Let nodes write their logs, lose a share of all messages, and the first leader leave slots out."""
+    """Configure the nodes to log applied commands and drop messages, and the first leader to skip slots."""
     for node in cluster.members:
         cluster.options[node] = ["--applied-log", str(cluster.directory / "logs" / f"applied-{node}.jsonl")]
         cluster.options[node] += ["--loss", f"{loss:g}"] if loss else []
@@ -44,14 +44,13 @@ async def chat(
     loss: float = 0.0,
     read_s: float | None = None,
 ) -> None:
-    """Clients talk, one message behind the other, while the primary dies `kills` times, spread over the run. `read_s`:
-    their patience with one node."""
-    first = max(play.world.config.members)  # the first server becomes master by itself
+    """Run sequential chat clients, kill the leader `kills` times during the run, and compare the logs."""
+    first = max(play.world.config.members)  # `prepare` configures this node to skip slots.
     load = await play.begin(clients, keys=1, first=first, requests=messages, loss=loss, read_s=read_s)
     for number in range(1, kills + 1):
         if skip_slots:
             await _until_stuck(play, min(skip_slots))
-        else:  # by what was said, not by the clock: the run is not over before the last one dies
+        else:  # Schedule kills by progress instead of time, so that all occur before the load ends.
             await play.until(lambda share=number / (kills + 1): load.answered >= share * clients * messages)  # type: ignore[misc]
         await play.strike("kill leader")
     await play.until(lambda: load.is_done)
@@ -63,13 +62,15 @@ async def chat(
 
 
 def clients_needed(skip_slots: Sequence[int]) -> int:
-    """Clients that must wait for an answer at the same time so that something is voted for above all skipped slots:
-    each has one message under way, and nothing behind the first hole is answered."""
+    """Return the number of clients needed to get a command accepted after the last skipped slot.
+
+    Each client has one request in flight, and no request after the first gap receives a reply.
+    """
     return max(skip_slots) - min(skip_slots) + 2 - len(set(skip_slots))
 
 
 async def _until_stuck(play: Play, hole: int) -> None:
-    """Until nothing behind the first hole is answered, and every client waits."""
+    """Wait until all slots before `first_gap` are applied and the clients have stalled."""
     answered, applied = -1, -1
     while answered != play.load.answered or applied != hole - 1:
         answered = play.load.answered
@@ -79,11 +80,11 @@ async def _until_stuck(play: Play, hole: int) -> None:
 
 
 async def _same_logs(play: Play, skip_slots: Sequence[int]) -> list[Check]:
-    """Whether every log has no gaps and says the same, those of the dead as far as they go."""
+    """Check that the logs are identical and have no gaps. A crashed node's log must be a prefix of the others."""
     statuses = await play.world.status()
     alive = [node for node, status in statuses.items() if isinstance(status, NodeStatus)]
     folder = play.world.folder / "logs"
-    while True:  # a log may lag a little behind its node
+    while True:  # A log file can lag slightly behind its node.
         logs = {node: read_applied(folder / f"applied-{node}.jsonl") for node in statuses}
         longest = max(logs.values(), key=len)
         if all(len(logs[node]) == len(longest) for node in alive) or play.seconds > 600:

@@ -1,5 +1,4 @@
-"""The crash tests: one bad situation after the other, each under load, mended and judged. `ansible/failover_test.yml`
-plays them on machines."""
+"""The failover scenarios that `ansible/failover_test.yml` runs against deployed hosts."""
 
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
@@ -10,16 +9,16 @@ from paxos_twisted_lab.experiment import Play
 from paxos_twisted_lab.machines.backend import Machines
 
 AT: Final = 400
-"""A fault comes when so many commands have been answered, not at a time: they may be fast."""
+"""Number of replies after which a fault is injected. Using a count makes this independent of host speed."""
 
 REQUESTS: Final = 500
-"""Of each client in the benchmarks of the bank's text."""
+"""Number of requests per client in the bank assignment's benchmarks."""
 
 SILENCE: Final = -1
-"""Clients may wait until the others suspect the leader."""
+"""Sentinel outage limit that stands for the failure detector timeout plus `FAILOVER_MARGIN_MS`."""
 
 FOUND_MS: Final = 300
-"""And so much longer, until they have found the next one."""
+"""Time allowed for the election and client reconnection after a failure is detected."""
 
 ANY: Final = 99
 
@@ -27,22 +26,24 @@ WORDS: Final = {
     "epaxos": {"leader": "serving replica", "follower": "replica"},
     "primary-backup": {"leader": "primary", "follower": "backup"},
 }
-"""What leaders and followers are called elsewhere."""
+"""Engine-specific terms for leaders and followers."""
 
 
 class Situation(NamedTuple):
-    """What happens, and what is promised."""
+    """A failover scenario and its expected outcome."""
 
     title: str
     harm: str = ""
-    """In the words of the catalogue; empty: nothing breaks."""
+    """Name of the fault in the catalog, or "" for a run without faults."""
     changes: tuple[int, int] = (0, 0)
-    """How often leadership may move: at least, at most."""
+    """Minimum and maximum number of leader changes."""
     wait_ms: int | None = None
-    """How long clients may wait at most; SILENCE. A deaf leader has no such promise: it goes on talking while it takes
-    itself for the leader, and its clients find out by their own timeouts."""
+    """Maximum client outage, `DETECTOR_BOUND`, or None for no limit.
+
+    An inbound partition has no limit: the leader keeps sending heartbeats, so clients depend on their own timeouts.
+    """
     hold_s: float = 3.0
-    """It lasts so much longer than clients notice."""
+    """Time for which the fault stays active after the clients have recovered."""
     times: int = 1
     at: int = AT
     load: Mapping[str, Any] = {"clients": 4, "think_s": 0.013}
@@ -83,7 +84,7 @@ SITUATIONS: Final[Mapping[str, Situation]] = {
 
 
 def titled(one: Situation, engine: str) -> str:
-    """The title in the words of an engine."""
+    """Return the scenario's title in the engine's terminology."""
     title = one.title
     for word, other in WORDS.get(engine, {}).items():
         title = title.replace(word, other)
@@ -91,7 +92,7 @@ def titled(one: Situation, engine: str) -> str:
 
 
 async def crash_test(play: Play, one: Situation) -> None:
-    """Load, break, mend, judge."""
+    """Run a scenario: apply load, inject and heal its faults, and check the results."""
     config = play.world.config
     load = await play.begin(**one.load)
     strikes = []
@@ -114,7 +115,7 @@ async def crash_test(play: Play, one: Situation) -> None:
     if not play.is_leaderless:
         least, most = one.changes
         struck = {node for strike in strikes for node in strike.blow.fault.nodes}
-        # There a node with the highest id takes leadership back when it returns.
+        # With monarchical election, the node with the highest ID reclaims leadership when it returns.
         most += config.profile == "lab"
         play.note([led_as_expected(play.before, await play.quiet(), struck, least, most)])
     if one.wait_ms is not None:
@@ -124,7 +125,7 @@ async def crash_test(play: Play, one: Situation) -> None:
 
 
 async def _load_of_others(play: Play) -> None:
-    """The clients are on the machines, and only the last readings are ours."""
+    """Run a client on each host and merge the histories. The local client performs only the final reads."""
     if not isinstance(play.world, Machines):
         raise Cannot("all clients of this world are on one machine")
     load = play.load

@@ -1,16 +1,15 @@
-"""The three situations of the EPaxos course text, played on five real replicas, with the messages that they sent.
+"""The three examples from the EPaxos assignment, run on five replicas with a message trace.
 
-The text numbers replicas from 0; our nodes have the ids 1 to 5. So replica 0 of the text is node 1 here, and the text's
-instance 3.0 is the first one of node 4. In every situation a fast quorum has three replicas: the owner and the next
-two.
+The assignment numbers replicas from 0, while node IDs run from 1 to 5. Replica 0 is therefore node 1, and instance 3.0
+is the first instance of node 4. A fast quorum consists of the command leader and the next two replicas.
 
-1. *Fast path.* Two conflicting writes, at replica 0 and then at replica 3. The first is committed everywhere before the
-   second begins, so all replicas see the same dependencies: one round trip each.
-2. *Slow path.* The same, but the Commits of replica 0 are paused. Replica 3 and its next peer do not know the first
-   write, its other peer, replica 0, does: the answers differ, and it takes a second round trip to agree.
-3. *A read that waits for execution.* A write at replica 0, whose Commits are paused, and a read at replica 2. Replica 2
-   has pre-accepted the write: the read depends on it, is committed, and waits until the write is committed and
-   executed, too.
+1. *Fast path.* Replica 0 and then replica 3 receive conflicting writes. The first commits everywhere before the
+   second starts, so all replicas report the same dependencies and each write takes one round trip.
+2. *Slow path.* The same writes run while replica 0's Commit messages are delayed. Replicas 3 and 4 have not seen
+   the first write, but replica 0 has. The replies differ, so the second write needs another round trip.
+3. *A read that waits for execution.* Replica 0 receives a write while its Commit messages are delayed, and then
+   replica 2 receives a read. Replica 2 has pre-accepted the write, so the read depends on it. The read commits,
+   but cannot execute until the write has committed and executed.
 """
 
 from random import Random
@@ -29,22 +28,22 @@ from paxos_twisted_lab.faults import MESSAGES, Fault
 
 NODES: Final = 5
 PAUSE_MS: Final = 2000
-"""How long Commits are held back."""
+"""Time for which Commit messages are delayed."""
 
 CONFIG: Final = "epaxos: {answer: 20s, recover: 60s, hold: 60s}\ntimeouts: {catch_up: 30s}\n"
-"""Nobody helps a paused instance along: neither its owner, by asking all replicas, nor others, by recovering it."""
+"""Long timeouts that keep retransmission and recovery from completing a delayed instance early."""
 
 PATIENCE: Final = Patience(read_s=20.0, request_s=30.0)
-"""A request that waits for a paused commit must not be repeated: it would be proposed once more."""
+"""Long client timeouts, because retrying a request that is blocked on a delayed commit would propose it again."""
 
 KINDS: Final = ("PreAccept", "Accept", "Commit")
-"""Messages that the text speaks of."""
+"""The message types that the assignment discusses."""
 
 
 async def course(play: Play) -> None:
-    """Play the three situations."""
+    """Run the three examples."""
     await play.begin(clients=0)
-    await play.world.lines()  # from here on they are told
+    await play.world.lines()  # The first call starts tracing.
     teacher = _Teacher(play)
     await teacher.begin("two conflicting writes")
     await teacher.ask(0, Put("a", b"zero"), "fast")
@@ -68,7 +67,7 @@ async def course(play: Play) -> None:
 
 
 class _Teacher:
-    """Asks single replicas, and tells what they said to each other. Replicas count from 0."""
+    """A helper that sends requests to specific replicas and reports their messages. Replicas are numbered from 0."""
 
     begun_ns = 0
 
@@ -77,7 +76,7 @@ class _Teacher:
         self._number = 0
 
     async def begin(self, title: str, *, is_paused: bool = False) -> None:
-        """A new situation, when all is quiet. `is_paused`: the Commits of replica 0 are held back."""
+        """Wait for quiescence and start an example. If `is_paused` is set, delay replica 0's Commit messages."""
         play = self._play
         await play.quiet()
         self._number += 1
@@ -87,7 +86,7 @@ class _Teacher:
         self._blow = await play.world.strike(Fault(MESSAGES, (NodeId(1),), {"rules": rules}))
 
     async def ask(self, replica: int, op: Get | Put, path: str = "") -> Request:
-        """Make a request at one replica. `path`: the one that it should take; empty: any."""
+        """Execute `op` at a replica, and check that it commits on `path` ("fast", "slow", or "" for either)."""
         world, node = self._play.world, self._play.world.config.nodes[replica]
         pool = Pool(
             world.clock,
@@ -113,7 +112,7 @@ class _Teacher:
         return request
 
     async def end(self) -> None:
-        """Let everything come to rest, and tell the messages."""
+        """Wait for quiescence, remove the delay, and report the traced messages."""
         play = self._play
         await play.quiet()
         await play.world.mend(self._blow)

@@ -1,4 +1,4 @@
-"""How long clients wait when something happens to a node: the same fault again and again, under load."""
+"""The failover experiment, which repeats one fault under load and measures the client outages."""
 
 from typing import Final
 
@@ -11,16 +11,16 @@ KINDS: Final = {
     "restart": "restart follower",
     "kill-follower": "kill follower",
 }
-"""Names on the command line, and the faults that they mean."""
+"""Catalog fault names by the value of the `--fault` option."""
 
 PAUSE_S: Final = (0.2, 0.4)
-"""Between two faults: long enough for the clients to be in full swing, never the same phase of a heartbeat."""
+"""Range of the delay between faults. It lets the clients recover and randomizes the heartbeat phase."""
 
 
 async def failover(play: Play, kind: str = "kill", times: int = 20, clients: int = 3) -> None:
-    """Measure, and compare with what we promise."""
+    """Inject and heal a fault `runs` times, and check the outages against their limits."""
     name = KINDS[kind]
-    if play.is_leaderless:  # the victim is any replica, and its clients have to move on
+    if play.is_leaderless:  # Target a random replica, whose clients must fail over.
         name = name.replace("leader", "replica").replace("follower", "replica")
     await play.begin(clients=clients)
     for _ in range(times):

@@ -1,5 +1,4 @@
-"""The soak: the life of a cluster in an hour. Whatever happens to machines, disks and versions in years happens here in
-random order, under load, and after every few rounds comes the proof of innocence."""
+"""The soak test: random host, disk and upgrade faults under load, with periodic correctness checks."""
 
 from collections.abc import Sequence
 from itertools import count
@@ -12,10 +11,10 @@ from paxos_twisted_lab.local.backend import Processes
 from paxos_twisted_lab.local.overlapping_faults import Mishaps
 
 CONFIG: Final = "snapshot_every: 1000\n"
-"""Often, so that snapshots, truncation and state transfer are under fire too."""
+"""Configuration with frequent snapshots, so that faults also exercise compaction and state transfer."""
 
 BACKUP_CHANCE: Final = 1 / 8
-"""After a fault: that a backup is taken and restored."""
+"""Probability of verifying a backup after each fault."""
 
 
 async def soak(
@@ -26,16 +25,24 @@ async def soak(
     kinds: Sequence[str] = (),
     overlap: float = 0.0,
 ) -> None:
-    """Harm the cluster `rounds` times, or until `seconds` are over, and prove after each `window` of them that nothing
-    was lost, doubled or out of order; now and then also that a backup is good. `kinds`: only these faults. `overlap`:
-    the share of changes, upgrades and backups into which a second fault falls, with processes of this machine."""
+    """Inject and heal random faults until the round limit or the time limit is reached.
+
+    Args:
+        experiment: The experiment to drive.
+        rounds: The maximum number of faults, or None for no limit.
+        seconds: The time limit, or None for no limit.
+        window: The number of faults between correctness checks.
+        fault_names: The faults to choose from. If empty, choose from the catalog by weight.
+        overlap: The fraction of membership changes, upgrades and backups that overlap with another fault. Only the
+            local backend supports this.
+    """
     for kind in kinds:
         if why := play.world.cannot(Fault(harm(play.world.config.shared.engine, kind).kind, ())):
             raise ClusterError(f"{kind}: {why}")
     mishaps = Mishaps(overlap, int(play.run.facts["seed"]))
     if isinstance(play.world, Processes):
         play.world.mishaps = mishaps
-    # Few accounts, so that clients get into each other's way.
+    # Use few keys to create contention.
     await play.begin(clients=6, keys=24, outstanding=3, think_s=0.006)
     for number in count(1):
         await play.mend(await play.strike(play.rng.choice(kinds) if kinds else play.draw()))

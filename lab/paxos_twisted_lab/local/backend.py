@@ -1,4 +1,4 @@
-"""A world of processes on this machine: a `LocalCluster` under Twisted's reactor. What blocks runs in a thread."""
+"""The experiment backend for a `LocalCluster`. Blocking calls run in the reactor's thread pool."""
 
 import platform
 from collections.abc import Callable, Mapping, Sequence
@@ -41,39 +41,35 @@ from paxos_twisted_lab.local.cluster import GONE, RUNNING, LocalCluster
 from paxos_twisted_lab.local.overlapping_faults import Mishap, Mishaps
 
 READY_S: Final = 60.0
-"""A node that was started must be ready by then."""
+"""Maximum time for a started node to become ready."""
 
 SIGNALS: Final = {KILL: SIGKILL, STOP: SIGTERM, FREEZE: SIGSTOP, LOSE: SIGKILL}
 HARMS: Final = (CLOCK, FULL)
 
 
 class Processes(Live):
-    """See `paxos_twisted_lab.backend.World`. Whoever has made the cluster ends its processes."""
+    """A `paxos_twisted_lab.backend.Backend` for local processes. The caller is responsible for stopping them."""
 
     def __init__(self, cluster: LocalCluster) -> None:
         super().__init__(cluster.config, cluster.directory)
         self.cluster = cluster
         self.mishaps = Mishaps()
-        """What falls into an operator's commands."""
+        """The source of faults to inject during admin commands."""
         self._upgrades = 0
-        """So far. Each node is that many versions ahead, or one more."""
+        """Number of cluster upgrades so far. Each node is this many versions ahead, or one more."""
 
     async def up(self, *nodes: NodeId) -> None:
-        """See `World`."""
-        self.cluster.request_start(*nodes)  # not in a thread: nodes die with the thread that has started them
+        self.cluster.request_start(*nodes)  # Stay in the main thread, because nodes die with their parent thread.
         await deferToThread(self.cluster.wait_ready, *nodes, timeout_s=READY_S)
 
     async def status(self) -> Statuses:
-        """See `World`."""
         return await deferToThread(self.cluster.statuses)
 
     def cannot(self, fault: Fault) -> str:
-        """See `World`."""
         known = (*SIGNALS, *HARMS, CUT, MESSAGES, HANDOVER, LEAVE, VERSION, UPGRADE)
         return "" if fault.kind in known else f"processes of this machine know no fault {fault.kind!r}"
 
     async def strike(self, fault: Fault) -> Blow:
-        """See `World`."""
         await self.remember()
         begun_ns = self.now_ns()
         if fault.kind in SIGNALS:
@@ -100,7 +96,7 @@ class Processes(Live):
                 await self._restart(node)
         elif fault.kind == UPGRADE:
             self._upgrades += 1
-            for node in reversed(fault.nodes):  # the leader last
+            for node in reversed(fault.nodes):  # Upgrade the leader last.
                 if self.cluster.ahead[node] < self._upgrades:
                     self.cluster.ahead[node] = self._upgrades
                     await self._restart(node)
@@ -111,7 +107,6 @@ class Processes(Live):
         return Blow(fault, begun_ns, self.now_ns())
 
     async def mend(self, blow: Blow) -> None:
-        """See `World`."""
         blow.mended_ns = self.now_ns()
         if blow.fault.kind in (CUT, MESSAGES):
             await deferToThread(partial(self.order, blow.fault, is_over=True))
@@ -131,7 +126,6 @@ class Processes(Live):
             await self.up(*blow.fault.nodes)
 
     async def restored(self) -> tuple[str, str]:
-        """See `World`."""
         with TemporaryDirectory(prefix="second-", dir=self.folder) as name:
             file, ahead = Path(name) / "first.backup", self._upgrades
             digest = await self._operate("backup", partial(maintenance.back_up, self.config.path, file, ahead=ahead))
@@ -139,7 +133,6 @@ class Processes(Live):
             return digest, await deferToThread(maintenance.restore, self.config, file, ahead)
 
     def facts(self) -> Mapping[str, str]:
-        """See `World`."""
         return {
             "paxos-twisted": __version__,
             "engine": self.config.shared.engine,
@@ -151,11 +144,11 @@ class Processes(Live):
         }
 
     def running(self) -> Sequence[NodeApi]:
-        """Those that move."""
+        """Return the admin clients of the nodes that are running and not paused."""
         return [self.apis[node] for node in self.config.members if self.cluster.state(node) == RUNNING]
 
     async def _operate(self, name: str, command: Callable[[], Value]) -> Value:
-        """Run an operator's command, while all nodes answer. If a fault falls into it, it may fail once."""
+        """Run an admin command, possibly during a fault. If it fails under a fault, retry it once after healing."""
         mishap = self.mishaps.draw(name, self.config.members)
 
         async def timed() -> Value:
@@ -167,7 +160,8 @@ class Processes(Live):
         if mishap is None:
             return await timed()
         fault = mishap.fault
-        if fault.kind in HARMS:  # they come with a restart, which takes longer than the command
+        # These faults need a restart, which takes longer than the command, so inject them first.
+        if fault.kind in HARMS:
             await self._start_again(fault.nodes[0], fault.kind)
         first = Deferred.fromCoroutine(timed())
         try:
@@ -178,7 +172,7 @@ class Processes(Live):
         with suppress(ClusterError):
             return await first
         self.mishaps.repeated += 1
-        if name in ("backup", "upgrade"):  # all are members; the other commands wait by themselves
+        if name in ("backup", "upgrade"):  # All nodes are members here. The other commands do their own waiting.
             await self.up()
         try:
             return await timed()
@@ -186,13 +180,16 @@ class Processes(Live):
             raise ClusterError(f"{fault.kind} at node {fault.nodes[0]} is over, and yet: {error}") from error
 
     async def _suffer(self, mishap: Mishap) -> None:
-        """Wait for its moment, let it last, and end it. A node that learns or has left is never ready: it answers."""
+        """Inject a fault after its delay, and heal it after its duration.
+
+        Learners and removed nodes never become ready, so a restarted node only has to respond.
+        """
         fault, (node,), kind = mishap.fault, mishap.fault.nodes, mishap.fault.kind
         await deferLater(self.clock, mishap.after_s)
         if kind == CUT:
             try:
                 await deferToThread(self.order, fault)
-            except ClusterError:  # it is no member just now, and takes no such order
+            except ClusterError:  # A node that is not currently a member rejects fault rules.
                 kind = FREEZE
         if kind in SIGNALS:
             process = self.cluster.process(node)
@@ -203,7 +200,7 @@ class Processes(Live):
             self.cluster.thaw(node)
             return
         if kind == CUT:
-            with suppress(ClusterError):  # then a restart ends it
+            with suppress(ClusterError):  # On failure, the restart below clears the rules.
                 await deferToThread(partial(self.order, fault, is_over=True))
                 return
         await self._start_again(node)
@@ -215,7 +212,7 @@ class Processes(Live):
         await deferToThread(maintenance.wait_answering, self.cluster, node)
 
     async def _restart(self, node: NodeId, harm: str = "") -> None:
-        """Start a node anew, with something wrong or nothing, and wait until that shows."""
+        """Restart a node with an optional fault, and wait until it is ready or reports the full disk."""
         await self._start_again(node, harm)
         if harm == FULL:
             await deferToThread(self.cluster.until, partial(self._is_full, node), READY_S, f"node {node} has room")

@@ -1,10 +1,12 @@
-"""A cluster on this machine: real processes, real disks, one directory.
+"""A cluster of local node processes whose files all live in one directory.
 
-DIR/cluster.yml                 configuration, made by `create`
-DIR/certs/                      who is who: `paxos_twisted.security.identity`
-DIR/data/1 …                    data directories
-DIR/logs/node-1.log …           what the nodes print
-DIR/processes.json              which processes are ours
+The directory layout is::
+
+    cluster.yml          configuration, written by `LocalCluster.create`
+    certs/               certificates and keys (see `paxos_twisted.security.identity`)
+    data/1, …            data directories
+    logs/node-1.log, …   node output
+    processes.json       the cluster's processes
 """
 
 import os
@@ -45,13 +47,13 @@ from paxos_twisted_lab.local.state_file import Memory, recall, remembering
 CONFIG: Final = "cluster.yml"
 
 READY_S: Final = 30.0
-"""A node is ready within a second of its start; a busy machine gets this long."""
+"""Default readiness timeout. A node normally becomes ready within a second."""
 
 STOP_S: Final = 10.0
-"""A clean stop takes a fraction of a second; then the process is killed."""
+"""Time allowed for a graceful shutdown before the process is killed."""
 
 POLL_S: Final = 0.05
-"""Between two looks. One look at three nodes costs some 20 ms of processor time, mostly for TLS."""
+"""Minimum polling interval. Polling three nodes costs about 20 ms of CPU time, mostly for TLS."""
 
 LOG_LINES_SHOWN: Final = 8
 
@@ -59,18 +61,17 @@ OPEN_PAGES: Final = "pages: open  # browsers and curl may look. Remove this befo
 
 
 class LocalCluster:
-    """The nodes of one directory. As a context manager it leaves no process behind.
+    """A manager for the nodes in a cluster directory. As a context manager, it kills the nodes it started on exit.
 
-    Calls block, a few milliseconds unless they say that they wait. Nodes that die with us (the default) must be started
-    by a thread that lives as long as they do: the main thread.
+    All methods block. By default, nodes die with the thread that started them, so start them from the main thread.
     """
 
     def __init__(self, directory: str | os.PathLike[str], *, dies_with_us: bool = True) -> None:
-        """Open a directory that `create` has made.
+        """Open an existing cluster directory.
 
         Raises:
-            ClusterError: there is no cluster.
-            ConfigError: its configuration cannot be used.
+            ClusterError: The directory does not contain a cluster.
+            ConfigError: The configuration is invalid.
         """
         self.directory = Path(directory).absolute()
         self.config_path = self.directory / CONFIG
@@ -85,11 +86,11 @@ class LocalCluster:
         self._children: dict[NodeId, subprocess.Popen[bytes]] = {}
         self._failed: list[NodeId] = []
         self.options: dict[NodeId, list[str]] = {}
-        """Further options of nodes, from their next start on."""
+        """Extra command-line options for each node, applied at its next start."""
         self.harms: dict[NodeId, str] = {}
-        """What is wrong with them from then on, see `paxos_twisted_lab.local.faulty_node`."""
+        """The fault to inject into each node at its next start. See `paxos_twisted_lab.local.faulty_node`."""
         self.ahead: dict[NodeId, int] = dict.fromkeys(self.members, 0)
-        """By how many versions they pretend to be newer from then on."""
+        """Number of future versions that each node emulates from its next start."""
 
     @classmethod
     def create(
@@ -106,19 +107,27 @@ class LocalCluster:
         more: str = "",
         dies_with_us: bool = True,
     ) -> Self:
-        """Make the configuration and the data directories of a new cluster of 2f+1 nodes. Nothing is started. When
-        something goes wrong, nothing of it is left.
+        """Create the configuration, certificates and data directories of a new cluster without starting it.
+
+        On failure, the files created so far are removed.
 
         Args:
-            nodes: how many, instead of 2f+1; see `make_config`.
-            engine, application: by name; which there are, the registries say.
-            base_port: take ports from here on if they are free; otherwise, and by default, any that are.
-            more: further lines of the configuration.
+            directory: The cluster directory.
+            f: The number of failures to tolerate. The cluster has 2f+1 nodes.
+            engine: The name of the consensus engine.
+            application: The name of the application.
+            profile: The configuration profile.
+            name: The cluster name.
+            base_port: The start of the preferred port range. If it is None or in use, free ports are allocated.
+            nodes: The number of nodes, which overrides `f`.
+            extra_config: YAML to append to the configuration.
+            die_with_parent: Whether the nodes are killed when this process exits.
 
         Raises:
-            ClusterError: there is a cluster in this directory already, or the directory cannot be written.
-            ConfigError, ValueError: the configuration would not be usable.
-            OSError: there are no free ports.
+            ClusterError: The directory already contains a cluster or is not writable.
+            ConfigError: The resulting configuration is invalid.
+            ValueError: An argument is invalid.
+            OSError: Not enough ports are free.
         """
         folder = Path(directory).absolute()
         path = folder / CONFIG
@@ -151,8 +160,10 @@ class LocalCluster:
         return cluster
 
     def begin_if_new(self) -> None:
-        """Make the data directories of a cluster that has nothing but a configuration: `paxosctl config make` wrote it.
-        Where one node has data, or was ever started here, those that have none have lost it."""
+        """Create the data directories if the cluster has only a configuration, as after `paxosctl config generate`.
+
+        If any node has data or was ever started, a missing directory means data loss and is not recreated.
+        """
         if not any(node.data_dir.exists() or self.process(node.id) for node in self.config.nodes):
             with ExitStack() as undo:
                 self._make_data(undo)
@@ -161,7 +172,7 @@ class LocalCluster:
     def _make_data(self, undo: ExitStack) -> None:
         made: dict[NodeId, tuple[Path, str]] = {}
         for node in self.config.nodes:
-            if not node.data_dir.exists():  # else it is not ours to remove
+            if not node.data_dir.exists():  # Never remove a directory that already existed.
                 undo.callback(shutil.rmtree, node.data_dir, ignore_errors=True)
             identity = create_data_directory(node.data_dir, self.config.shared.cluster, node.id)
             made[node.id] = node.data_dir, identity
@@ -175,35 +186,35 @@ class LocalCluster:
     ) -> None:
         self.kill_all()
 
-    # What is there
+    # Queries
 
     def process(self, node: NodeId) -> Process | None:
-        """The newest process of a node; it may have ended. None: it was never started."""
+        """Return the node's most recent process, which may have exited, or None if it was never started."""
         return recall(self.directory).nodes.get(node)
 
     def state(self, node: NodeId) -> str:
-        """GONE, RUNNING or FROZEN."""
+        """Return the state of the node's process: `EXITED`, `RUNNING` or `PAUSED`."""
         self._reap(node)
         process = self.process(node)
         return GONE if process is None else process.state
 
     def alive(self) -> list[NodeId]:
-        """Nodes whose process is there, frozen or not."""
+        """Return the nodes whose processes are running or paused."""
         return [node for node in self.members if self.state(node) != GONE]
 
     def runner(self) -> Process | None:
-        """Another living program in the foreground to which the nodes belong."""
+        """Return the foreground process that supervises the nodes, or None if there is none other than this one."""
         runner = recall(self.directory).runner
         if runner is None or runner.state == GONE or runner.pid == os.getpid():
             return None
         return runner
 
     def log(self, node: NodeId) -> Path:
-        """What the node has printed."""
+        """Return the path of the node's log file."""
         return self.directory / "logs" / f"node-{node}.log"
 
     def statuses(self) -> dict[NodeId, NodeStatus | NodeError]:
-        """What every node says of itself. Those whose process is gone or frozen are not asked."""
+        """Return each node's status or error. Exited and paused nodes are reported as unreachable without a request."""
         for api in self.apis.values():
             api.timeout_s = TIMEOUT_S * crowd()
         states = {node: self.state(node) for node in self.members}
@@ -212,10 +223,10 @@ class LocalCluster:
         return {node: told.get(node, silent[node]) for node in self.members}
 
     def leader(self, timeout_s: float = READY_S, *, other_than: NodeId | None = None) -> NodeId:
-        """Wait until a node says that it leads (another one than `other_than`), and return it.
+        """Wait until a node other than `other_than` is the leader, and return its ID.
 
         Raises:
-            ClusterError: none did in time.
+            ClusterError: The timeout expired.
         """
         found: NodeId | None = None
 
@@ -229,13 +240,13 @@ class LocalCluster:
         return found
 
     def wait_served(self, timeout_s: float = READY_S) -> dict[NodeId, NodeStatus | NodeError]:
-        """Wait until clients are served: a node leads, or, where there are no leaders, one is ready.
+        """Wait until the cluster has a leader or, for a leaderless engine, a ready node.
 
         Returns:
-            What the nodes said of themselves at that moment. A little later, on a busy machine, another one may lead.
+            The statuses that satisfied the condition. On a busy host, the leader may have changed since.
 
         Raises:
-            ClusterError: not in time.
+            ClusterError: The timeout expired.
         """
         found: dict[NodeId, NodeStatus | NodeError] = {}
 
@@ -247,13 +258,14 @@ class LocalCluster:
         self.until(is_done, timeout_s, "no node serves")
         return found
 
-    # What can be done
+    # Process control
 
     def start(self, *nodes: NodeId) -> None:
-        """Start nodes (all, if none is named). Does not wait until they are ready; those that run are left alone.
+        """Start the given nodes (all by default) unless they are running. Do not wait for readiness.
 
         Raises:
-            OSError: a process cannot be started, or not be remembered because the disk is full. Then none runs.
+            OSError: A process could not be spawned, or the state file could not be written. Any processes started by
+                this call are killed.
         """
         before = self._children.copy()
         try:
@@ -263,18 +275,20 @@ class LocalCluster:
         except OSError:
             for node, child in self._children.items():
                 if before.get(node) is not child:
-                    child.kill()  # nobody would ever stop it
+                    child.kill()  # Other commands could not stop a process that is missing from the state file.
                     child.wait()
             raise
 
     def wait_ready(self, *nodes: NodeId, timeout_s: float = READY_S, may_fail: int = 0) -> None:
-        """Wait until nodes (all, if none is named) serve.
+        """Wait until nodes are ready.
 
         Args:
-            may_fail: so many may have ended, or not be ready in time.
+            *nodes: The nodes to wait for. The default is all nodes.
+            timeout_s: The timeout on an idle host.
+            max_failures: The number of nodes that may exit or time out.
 
         Raises:
-            ClusterError: more than that have ended, or are not ready in time; with the end of their logs.
+            ClusterError: More than `max_failures` nodes failed. The message includes log excerpts.
         """
         waiting = list(nodes or self.members)
         why: dict[NodeId, str] = {}
@@ -304,36 +318,34 @@ class LocalCluster:
             raise ClusterError("\n".join(map(self._how_ended, ended)))
 
     def take_failures(self) -> list[str]:
-        """How nodes that we have started have ended by themselves, since this was asked last; with the end of their
-        logs."""
+        """Return a message with a log excerpt for each child that exited with an error since the last call."""
         for node in self.members:
-            if self.state(node) == GONE:  # its first thread has ended, and the others are about to
+            if self.state(node) == GONE:  # The main thread has exited, but other threads may still be running.
                 self._wait_gone(node, STOP_S)
         failed, self._failed = self._failed, []
         return [self._how_ended(node) for node in failed]
 
     def kill(self, *nodes: NodeId) -> list[NodeId]:
-        """kill -9, all at the same moment; waits until they are gone. Returns those that were there."""
+        """Send SIGKILL to the nodes, wait for them to exit, and return those that were alive."""
         hit = self._signal(nodes, SIGKILL)
-        for node in nodes:  # also those that had ended already: their parent has to take note
+        for node in nodes:  # Also reap nodes that had already exited.
             self._wait_gone(node, STOP_S)
         return hit
 
     def kill_all(self) -> None:
-        """kill -9 to every node that we have started; frozen ones too."""
+        """Kill every node that this object started, including paused ones."""
         self.kill(*self.ours())
 
     def freeze(self, *nodes: NodeId) -> list[NodeId]:
-        """Stop nodes in their tracks (SIGSTOP): their sockets stay open, nobody answers. Returns those hit."""
+        """Suspend nodes with SIGSTOP, leaving their sockets open. Return the nodes that were signaled."""
         return self._signal(nodes, SIGSTOP)
 
     def thaw(self, *nodes: NodeId) -> list[NodeId]:
-        """Let frozen nodes go on (SIGCONT)."""
+        """Resume nodes with SIGCONT. Return the nodes that were signaled."""
         return self._signal(nodes, SIGCONT)
 
     def stop(self, *nodes: NodeId, timeout_s: float = STOP_S) -> list[NodeId]:
-        """Ask nodes to stop (SIGTERM): they hand over, finish what is under way, and end. Waits; a node that has not
-        ended after `timeout_s` is killed. Returns those that had to be killed."""
+        """Shut nodes down gracefully with SIGTERM. Kill and return any that have not exited after `timeout_s`."""
         hit = self._signal(nodes, SIGTERM)
         self._signal(nodes, SIGCONT)
         deadline = time.monotonic() + timeout_s
@@ -342,36 +354,35 @@ class LocalCluster:
         return late
 
     def restart(self, node: NodeId) -> None:
-        """Stop a node and start it again. Does not wait until it is ready."""
+        """Stop a node and start it again, without waiting for readiness."""
         self.stop(node)
         self.start(node)
 
     def ours(self) -> list[NodeId]:
-        """Nodes whose newest process was started by this very object, and not by another command."""
+        """Return the nodes whose most recent process was started by this object."""
         known = recall(self.directory).nodes
-        # A child that was not waited for keeps its number, so nobody else can have it.
+        # Comparing PIDs is safe, because the PID of an unreaped child cannot be reused.
         return [node for node, child in self._children.copy().items() if node in known and known[node].pid == child.pid]
 
     def is_runner(self) -> bool:
-        """Whether the nodes still belong to this program: nobody has taken them down since, or started them anew."""
+        """Return whether the state file still names this process as the supervisor."""
         return recall(self.directory).runner == identify(os.getpid())
 
     def disown(self) -> None:
-        """Let the nodes belong to nobody. The program in the foreground that has started them takes note, and ends."""
+        """Clear the supervisor in the state file, which causes that process to exit."""
         with remembering(self.directory) as memory:
             memory.runner = None
             memory.wanted = []
 
     def start_wanted(self) -> None:
-        """Start what another command has asked for, see `request_start`."""
+        """Start the nodes that other commands have queued with `request_start`."""
         if recall(self.directory).wanted:
             with remembering(self.directory) as memory:
                 if memory.runner == identify(os.getpid()):
                     self._start(memory, map(NodeId, memory.wanted))
 
     def request_start(self, *nodes: NodeId) -> None:
-        """Start nodes (all, if none is named): by the runner, if there is one, because they are to end with it; else by
-        ourselves."""
+        """Start the given nodes (all by default), through the supervisor if there is one so that they exit with it."""
         if self.runner() is None:
             self.start(*nodes)
             return
@@ -379,7 +390,7 @@ class LocalCluster:
             memory.wanted += nodes or self.members
 
     def log_end(self, node: NodeId) -> str:
-        """The last lines that a node has printed, indented."""
+        """Return the last lines of the node's log, indented for use in an error message."""
         try:
             lines = self.log(node).read_text(encoding="utf-8", errors="replace").splitlines()
         except OSError:
@@ -387,7 +398,7 @@ class LocalCluster:
         shown = lines[-LOG_LINES_SHOWN:] or ["(it has printed nothing)"]
         return "\n".join(f"    {line}" for line in shown) + f"\n    (all of it: {self.log(node)})"
 
-    # Inside
+    # Helpers
 
     def _start(self, memory: Memory, nodes: Iterable[NodeId]) -> None:
         for node in nodes:
@@ -397,14 +408,15 @@ class LocalCluster:
             if known is not None and known.state != GONE:
                 continue
             if known is not None:
-                known.wait(STOP_S)  # its ports and its data directory are free
+                known.wait(STOP_S)  # Wait for it to release its ports and data directory.
             harm, ahead = self.harms.get(node, ""), self.ahead.get(node, 0)
             program = (
                 ["paxos_twisted_lab.local.faulty_node", str(ahead), harm] if harm or ahead else ["paxos_twisted.server"]
             )
             arguments = [*program, "--config", str(self.config_path), "--node-id", str(node)]
             arguments += self.options.get(node, [])
-            self.log(node).parent.mkdir(exist_ok=True)  # the data may have come from a backup
+            # A cluster restored from a backup has no log directory yet.
+            self.log(node).parent.mkdir(exist_ok=True)
             child, process = spawn(arguments, self.log(node), dies_with_us=self._dies_with_us)
             self._children[node] = child
             memory.nodes[node] = process
@@ -420,40 +432,40 @@ class LocalCluster:
         return is_gone
 
     def _reap(self, node: NodeId) -> None:
-        """Take note of a child's end, so that nothing of it is left in the table of processes."""
+        """Reap the node's process if it has exited, and record a failure if it exited with an error."""
         child = self._children.get(node)
         if child is not None and child.poll() is not None:
             del self._children[node]
-            if child.returncode > 0:  # neither stopped in order nor killed
+            if child.returncode > 0:  # Zero is a clean exit, and negative codes are signals.
                 self._failed.append(node)
 
     def _how_ended(self, node: NodeId) -> str:
         return f"node {node} has ended:\n{self.log_end(node)}"
 
     def until(self, is_done: Callable[[], bool], timeout_s: float, trouble: str) -> None:
-        """Wait until something is so. `timeout_s` is for an idle machine.
+        """Poll until `condition` returns True. The timeout is scaled by the host's load factor.
 
         Raises:
-            ClusterError: it is not, in time; with `trouble`.
+            ClusterError: The timeout expired. The message starts with `error_message`.
         """
         started = asked = time.monotonic()
         while not is_done():
             now = time.monotonic()
             if now - started >= timeout_s * crowd():
                 raise ClusterError(f"{trouble} after {timeout_s:g} s (logs: {self.directory / 'logs'})")
-            time.sleep(max(POLL_S, now - asked))  # whoever is asked has other things to do
+            time.sleep(max(POLL_S, now - asked))  # Back off if the nodes are slow to respond.
             asked = time.monotonic()
 
 
 def _write_all(folder: Path, config: str, undo: ExitStack) -> None:
-    """Write what a new cluster has beside its data directories. `undo` gets to know how each file is removed."""
+    """Create the parent of the data directories and write the configuration, registering its removal in `undo`."""
     (folder / "data").mkdir(parents=True, exist_ok=True)
     undo.callback((folder / CONFIG).unlink, missing_ok=True)
     (folder / CONFIG).write_text(config, encoding="utf-8")
 
 
 def _ports(count: int, base_port: int | None) -> list[tuple[int, int]]:
-    """(port, HTTP port) of each node."""
+    """Return a `(port, HTTP port)` pair for each node."""
     if base_port is not None:
         pairs = [(base_port + i, base_port + 100 + i) for i in range(1, count + 1)]
         if are_free([port for pair in pairs for port in pair]):

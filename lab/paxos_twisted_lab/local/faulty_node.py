@@ -1,5 +1,9 @@
-"""`python -m paxos_twisted_lab.local.faulty_node AHEAD HARM ARGUMENT…`: a node that is so many versions ahead, or has
-something wrong about it. HARM may be empty."""
+"""Launcher for a node that emulates a future version or has an injected fault.
+
+    python -m paxos_twisted_lab.local.faulty_node VERSIONS_AHEAD FAULT ARGUMENT…
+
+FAULT is a key of `INJECTORS`, or an empty string for no fault.
+"""
 
 import runpy
 import sys
@@ -17,21 +21,21 @@ SLOW_MS: Final = 25
 
 
 def _clock() -> None:
-    """The date is an hour ahead."""
+    """Move the wall clock forward by `CLOCK_SKEW_S`."""
     date, date_ns = time.time, time.time_ns
     time.time = lambda: date() + AHEAD_S
     time.time_ns = lambda: date_ns() + AHEAD_S * 10**9
 
 
 def _full() -> None:
-    """There is no room on the disk."""
+    """Make the disk report no free space."""
     from paxos_twisted.storage import directory  # noqa: PLC0415
 
     directory.free_bytes_at = lambda path: 0
 
 
 def _slow() -> None:
-    """Each write to the log takes SLOW_MS longer."""
+    """Delay each log write by `WRITE_DELAY_MS`."""
     from paxos_twisted.storage.sqlite_store import SqliteStore  # noqa: PLC0415
 
     write = SqliteStore._write
@@ -47,7 +51,7 @@ HARMS: Final[Mapping[str, Callable[[], None]]] = {CLOCK: _clock, FULL: _full, SL
 
 
 def main() -> None:
-    """Do the harm, then become the node."""
+    """Apply the requested patches, then run the node."""
     if ahead := int(sys.argv.pop(1)):
         pretend(ahead)
     if harm := sys.argv.pop(1):

@@ -1,4 +1,4 @@
-"""What operators do to a cluster in the course of its life, on this machine: replace nodes, upgrade, restore."""
+"""Maintenance operations on a local cluster: membership changes, upgrades, backups and restores."""
 
 import shutil
 import subprocess
@@ -19,14 +19,14 @@ from paxos_twisted_lab.local.cluster import GONE, LocalCluster
 from paxos_twisted_lab.local.load_factor import crowd
 
 PATIENCE_S = 120.0
-"""On an idle machine."""
+"""Timeout for maintenance operations on an idle host."""
 
 
 def paxosctl(config: Path, *words: object, ahead: int = 0) -> str:
-    """Run a command to its end, as a program that is so many versions `ahead`, and return what it printed.
+    """Run `paxosctl`, optionally emulating a future version, and return its stdout.
 
     Raises:
-        ClusterError: it failed.
+        ClusterError: The command failed or timed out.
     """
     version = f"from paxos_twisted_lab.next_version import pretend; pretend({ahead}); " if ahead else ""
     program = [sys.executable, "-c", f"{version}from paxos_twisted.cli.main import main; main()"]
@@ -44,10 +44,10 @@ def paxosctl(config: Path, *words: object, ahead: int = 0) -> str:
 
 
 def remove(cluster: LocalCluster, nodes: Collection[NodeId]) -> None:
-    """Let the cluster go on without some nodes.
+    """Remove nodes from the membership.
 
     Raises:
-        ClusterError: it does not.
+        ClusterError: The membership change failed.
     """
     wanted = yaml.safe_load(cluster.config_path.read_text(encoding="utf-8"))
     wanted["nodes"] = [one for one in wanted["nodes"] if one["id"] not in nodes]
@@ -57,23 +57,26 @@ def remove(cluster: LocalCluster, nodes: Collection[NodeId]) -> None:
 
 
 def leave(cluster: LocalCluster, nodes: Collection[NodeId]) -> None:
-    """The same, and stop them."""
+    """Remove nodes from the membership and stop them."""
     remove(cluster, nodes)
     cluster.stop(*nodes)
 
 
 def empty(cluster: LocalCluster, node: NodeId) -> None:
-    """Give a stopped node a new disk."""
+    """Replace a stopped node's data directory with an empty one."""
     path = cluster.config.node(node).data_dir
     shutil.rmtree(path)
     create(path, cluster.config.shared.cluster, node)
 
 
 def wait_answering(cluster: LocalCluster, *nodes: NodeId) -> dict[int, str]:
-    """Wait until nodes (all, if none is named) answer, be they members or not. Returns their data directories' names.
+    """Wait until the given nodes (all by default) respond, whether or not they are members.
+
+    Returns:
+        The storage ID of each node that responded.
 
     Raises:
-        ClusterError: they do not, or one has ended.
+        ClusterError: A node exited or did not respond in time.
     """
     heard: dict[int, str] = {}
 
@@ -91,31 +94,32 @@ def wait_answering(cluster: LocalCluster, *nodes: NodeId) -> dict[int, str]:
 
 
 def join(cluster: LocalCluster) -> None:
-    """Let all nodes be members, once they answer.
+    """Wait until all configured nodes respond, and make them members.
 
     Raises:
-        ClusterError: they do not, or the cluster refuses them.
+        ClusterError: A node did not respond or was not added.
     """
     identities = wait_answering(cluster)
     told = _members(cluster.config_path, "set")
     if missed := [node for node, identity in identities.items() if identity not in told]:
-        raise ClusterError(f"node {missed[0]} was not let in")  # one that is away just then stays what it was
+        # A node that is unreachable during the change keeps its old membership entry.
+        raise ClusterError(f"node {missed[0]} was not let in")
 
 
 def upgrade(cluster: LocalCluster) -> None:
-    """Begin with what is new in the version that all nodes run.
+    """Finalize an upgrade, which enables the newest format that all nodes support.
 
     Raises:
-        ClusterError: the cluster does not.
+        ClusterError: The command failed.
     """
     _members(cluster.config_path, "upgrade")
 
 
 def wait_upgraded(cluster: LocalCluster) -> None:
-    """Wait until all nodes use the newest format that they know.
+    """Wait until every node uses the newest format that it supports.
 
     Raises:
-        ClusterError: they do not.
+        ClusterError: The timeout expired.
     """
 
     def is_done() -> bool:
@@ -131,21 +135,20 @@ def _members(config: Path, action: str) -> str:
 
 
 def back_up(config: Path, file: Path, *words: str, ahead: int = 0) -> str:
-    """Take a backup now, and return its digest.
+    """Take a backup and return its state digest.
 
     Raises:
-        ClusterError: there is none.
+        ClusterError: The backup failed.
     """
     told = msgspec.json.decode(paxosctl(config, "--output", "json", "backup", file, *words, ahead=ahead))
     return str(told["digest"])
 
 
 def restore(config: Config, file: Path, ahead: int = 0) -> str:
-    """The digest of the state of a second cluster that is made of a backup, in its folder, by programs that are so many
-    versions `ahead`.
+    """Restore a backup into a temporary cluster next to `file`, and return that cluster's state digest.
 
     Raises:
-        ClusterError: it cannot be made.
+        ClusterError: The restore failed, or the cluster did not start.
     """
     shared, folder = config.shared, file.parent / "cluster"
     with LocalCluster.create(folder, engine=shared.engine, application=shared.application, name="second") as second:
@@ -162,10 +165,10 @@ def restore(config: Config, file: Path, ahead: int = 0) -> str:
 
 
 def restored(config: Config, directory: Path) -> tuple[str, str]:
-    """The digest of a backup that is taken now, and that of a second cluster that is made of it, in `directory`.
+    """Take a backup, restore it into a temporary cluster under `directory`, and return both state digests.
 
     Raises:
-        ClusterError: one of them cannot be made.
+        ClusterError: The backup or the restore failed.
     """
     with TemporaryDirectory(prefix="second-", dir=directory) as name:
         file = Path(name) / "first.backup"

@@ -1,4 +1,4 @@
-"""Ports for nodes on this machine."""
+"""Port allocation for local nodes."""
 
 import fcntl
 import os
@@ -13,27 +13,26 @@ from paxos_twisted.common.portability import read_first_ephemeral_port
 from paxos_twisted.common.user_dirs import own_folder
 
 LOWEST: Final = 10_000
-"""Below are the ports of well-known programs."""
+"""The lowest port to allocate. Lower ports are commonly used by other services."""
 
 LAST_GIVEN: Final = "last-port"
-"""The file in the user's own folder that says which port was given last."""
+"""Name of the file in the user's state directory that records the last allocated port."""
 
 DIGITS: Final = 5
-"""Of a port."""
+"""Width of the port number in the cursor file."""
 
 
 def free_ports(count: int, host: str = "127.0.0.1") -> list[int]:
-    """Return ports on which nobody listens now, and which this user's programs were not given lately.
+    """Allocate ports that are free and were not recently allocated by any of this user's processes.
 
-    They are given in turn, whichever process asks: a port comes again after all others. So it stays its node's
-    before that one listens, and while it is down.
+    Ports are allocated round-robin across processes, so a port stays reserved before its node starts and while the node
+    is down.
 
-    They lie below the ports that the system gives to outgoing connections. From among those a dead node's port could be
-    taken by somebody's outgoing connection, and the node could not come back; or a client that dials a dead node could,
-    by chance, be connected to itself.
+    All ports are below the ephemeral range. Otherwise, an outgoing connection could take a stopped node's port and
+    prevent its restart, or a client that dials a stopped node could connect to itself.
 
     Raises:
-        OSError: there are not that many.
+        OSError: Not enough ports are free.
     """
     stop = read_first_ephemeral_port()
     if stop - LOWEST < 1000:
@@ -57,7 +56,7 @@ def free_ports(count: int, host: str = "127.0.0.1") -> list[int]:
 
 
 def are_free(ports: Sequence[int], host: str = "127.0.0.1") -> bool:
-    """Whether nobody listens on any of these ports now."""
+    """Return whether all of the ports can be bound."""
     with ExitStack() as held:
         for port in ports:
             listener = _bound(host, port)
@@ -69,7 +68,7 @@ def are_free(ports: Sequence[int], host: str = "127.0.0.1") -> bool:
 
 @contextmanager
 def _turn() -> Iterator[int]:
-    """LAST_GIVEN, open; others wait meanwhile. Who has no folder starts anywhere, and takes turns with nobody."""
+    """Open and lock the cursor file. If it is unavailable, use an empty temporary file instead."""
     try:
         file = os.open(own_folder() / LAST_GIVEN, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
     except OSError:
@@ -87,7 +86,7 @@ def _bound(host: str, port: int) -> socket.socket | None:
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     try:
         listener.bind((host, port))
-        listener.listen(1)  # two sockets may share a port with SO_REUSEADDR until one of them listens
+        listener.listen(1)  # With SO_REUSEADDR, a conflict may not be reported until `listen`.
     except OSError:
         listener.close()
         return None

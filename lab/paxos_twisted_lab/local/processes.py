@@ -36,13 +36,13 @@ class Process(msgspec.Struct, frozen=True):
 
     pid: int
     started: int
-    """psutil's hash of the process ID and start time. Unlike `create_time()`, it survives changes to the wall clock."""
+    """The psutil hash of the process ID and start time. Unlike `create_time()`, it survives wall-clock changes."""
     boot: str
     """The boot ID on Linux, where start times are relative to the boot. Empty elsewhere."""
 
     @property
     def state(self) -> str:
-        """GONE (including zombies), FROZEN (stopped by a signal) or RUNNING."""
+        """`EXITED` (including zombies), `PAUSED` (stopped by a signal) or `RUNNING`."""
         try:
             return _STATES.get(self._resolve().status(), RUNNING)
         except psutil.NoSuchProcess:
@@ -90,15 +90,15 @@ def identify(pid: int) -> Process | None:
 
 
 def spawn(arguments: Sequence[str], output: Path, *, dies_with_us: bool) -> "tuple[subprocess.Popen[bytes], Process]":
-    """Start a Python module as a process of its own session: a ctrl-C in our terminal does not reach it.
+    """Run a Python module in a new session, so that Ctrl-C in the terminal does not reach it.
 
     Args:
-        arguments: what follows `python -m`.
-        output: file to which stdout and stderr are appended.
-        dies_with_us: kill it when the calling process (on Linux, the calling thread) ends for any reason.
+        arguments: The arguments that follow `python -m`.
+        output: The file to which stdout and stderr are appended.
+        die_with_parent: Whether to kill the child when the calling process (on Linux, the calling thread) exits.
 
     Raises:
-        OSError: it cannot be started.
+        OSError: The process could not be started.
     """
     launcher = ["paxos_twisted_lab.local.child", str(os.getpid())] if dies_with_us else []
     with output.open("ab") as file:

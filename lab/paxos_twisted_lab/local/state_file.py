@@ -1,4 +1,4 @@
-"""What a cluster remembers of its processes: a file in its directory, so that another command can stop them too."""
+"""The state file that records a local cluster's processes, so that separate commands can control them."""
 
 import fcntl
 import os
@@ -16,18 +16,18 @@ LOCK: Final = "processes.lock"
 
 
 class Memory(msgspec.Struct):
-    """The file's content."""
+    """The contents of the state file."""
 
     runner: Process | None = None
-    """The program in the foreground to which the nodes belong; None: they run by themselves."""
+    """The foreground process that owns the nodes, or None if they are detached."""
     nodes: dict[int, Process] = {}
-    """The newest process of each node that was started."""
+    """The most recent process of each node that has been started."""
     wanted: list[int] = []
-    """Nodes that another command asks the runner to start: they must be its children."""
+    """Nodes that other commands have asked the supervisor to start as its children."""
 
 
 def recall(directory: Path) -> Memory:
-    """What is remembered. A missing or damaged file means that nothing is: then nothing will be stopped either."""
+    """Read the state file. A missing or corrupt file yields an empty state, so no process will be signaled."""
     try:
         return msgspec.json.decode((directory / PROCESSES).read_bytes(), type=Memory)
     except (FileNotFoundError, msgspec.DecodeError):
@@ -36,10 +36,10 @@ def recall(directory: Path) -> Memory:
 
 @contextmanager
 def remembering(directory: Path) -> Iterator[Memory]:
-    """Change what is remembered; other commands wait meanwhile. Written at the end, all or nothing.
+    """Yield the state under an exclusive lock, and write it back atomically on exit.
 
     Raises:
-        OSError: it cannot be written; then all is as before.
+        OSError: The file could not be written. Its previous contents are preserved.
     """
     lock = os.open(directory / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
@@ -49,7 +49,7 @@ def remembering(directory: Path) -> Iterator[Memory]:
         unfinished = directory / f"{PROCESSES}.new"
         try:
             unfinished.write_bytes(msgspec.json.format(msgspec.json.encode(memory), indent=2) + b"\n")
-        except OSError as error:  # of a full disk it does not say where
+        except OSError as error:  # Errors from a write, such as ENOSPC, do not include the path.
             raise OSError(error.errno, error.strerror, str(unfinished)) from error
         unfinished.replace(directory / PROCESSES)
     finally:

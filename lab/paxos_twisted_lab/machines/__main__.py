@@ -58,7 +58,7 @@ async def run_scenario(world: Machines, name: str) -> Run:
 
 
 def lack(world: Machines, one: Situation) -> str:
-    """Why a situation cannot be played here; empty: it can."""
+    """Return why the scenario cannot run on this backend, or "" if it can."""
     needed = 2 * one.times + 1
     if one.times > 1 and len(world.config.members) < needed:
         return f"the inventory has {len(world.config.members)} nodes, and it needs {needed}"
@@ -66,9 +66,9 @@ def lack(world: Machines, one: Situation) -> str:
 
 
 def compare(scenes: Sequence[Scenario]) -> None:
-    """Several clients at once beside one alone, where nothing was broken in either."""
+    """Add a latency comparison with the single-client baseline to each fault-free, multi-client scenario."""
     quiet = [one for one in scenes if not one.strikes and one.clients]
-    alone = next((one for one in quiet if len(one.clients) == 2), None)  # the last row is of all together
+    alone = next((one for one in quiet if len(one.clients) == 2), None)  # One client row, plus the total.
     for one in quiet:
         if alone is None or len(one.clients) == 2:
             continue
@@ -80,7 +80,7 @@ def compare(scenes: Sequence[Scenario]) -> None:
 
 
 def tell(scene: Scenario) -> None:
-    """A line, and one for each property that does not hold."""
+    """Print a summary line, followed by each check that did not pass."""
     gap = "" if scene.gap_ms is None else f"{scene.gap_ms:6.0f} ms"
     share = f", {scene.timeout_share:.0%} of it timeouts" if scene.timeout_share else ""
     print(f"{MARKS[scene.verdict]} {scene.name:<26}{scene.verdict:<10}{gap}{share}".rstrip(), flush=True)

@@ -1,8 +1,8 @@
-"""Breaks the machine that it runs on when it is told to. Only for crash tests; it runs as root.
+"""The fault injection agent, which runs as root on each host during failover tests.
 
-It takes one connection. The first line is the token, each further one an order in JSON, and each order gets a line as
-its answer. When the connection ends, so does the agent. Then, or whatever else has ended it, its unit calls
-`python -m paxos_twisted_lab.machines.agent mend`: so nothing stays broken when the machine with the story dies.
+The agent serves one authenticated connection. The first line is the token. Each later line is a JSON request, which
+gets a one-line reply. The agent exits when the connection closes. Whenever it exits, its systemd unit runs `python -m
+paxos_twisted_lab.machines.agent heal`, so faults are removed even if the controller crashes.
 """
 
 import hmac
@@ -25,25 +25,25 @@ from paxos_twisted.common.portability import tune_keepalive
 UNIT: Final = "paxosnode.service"
 CLIENT_CONFIG: Final = "/etc/paxos-twisted/cluster.yml"
 NO_RESTART: Final = Path(f"/run/systemd/system/{UNIT}.d/crash-test.conf")
-"""While this is there, systemd does not start a node that has died: else it would be back before anybody noticed."""
+"""A systemd drop-in that disables automatic restarts, so that a killed node stays down until it is healed."""
 TABLE: Final = "paxos_crash_test"
 DATA: Final = Path("/var/lib/paxosnode")
 FILLER: Final = DATA / "crash-test-filler"
 DATA_MB_MAX: Final = 4096
-"""A larger disk is not filled: that would be somebody's system disk."""
+"""Size of the largest file system that the agent may fill. A larger one is probably the system disk."""
 
 WAIT_S: Final = 600.0
-"""Somebody must connect by then."""
+"""Maximum time to wait for the controller to connect."""
 SILENCE_S: Final = 5
-"""The other machine is asked so often whether it is still there, and is taken for dead after three times."""
+"""Authentication timeout and TCP keepalive interval. Three missed probes close the connection."""
 GONE_S: Final = 20.0
-"""A node that was told to stop has ended by then."""
+"""Maximum time to wait for a stopped or killed node to exit."""
 
 Lines = BufferedRWPair
 
 
 def serve(address: Address, token: str) -> None:
-    """Take orders until the connection ends."""
+    """Accept one authenticated connection, and handle its requests until it closes."""
     NO_RESTART.parent.mkdir(parents=True, exist_ok=True)
     NO_RESTART.write_text("[Service]\nRestart=no\n")
     run("systemctl", "daemon-reload")
@@ -64,7 +64,7 @@ def serve(address: Address, token: str) -> None:
 
 
 def is_ours(lines: Lines, token: str) -> bool:
-    """Whether the other side knows the token. Whoever says nothing does not."""
+    """Return whether the peer sends the correct token before the timeout."""
     try:
         return hmac.compare_digest(lines.readline(len(token) + 2).strip(), token.encode())
     except OSError:
@@ -72,14 +72,14 @@ def is_ours(lines: Lines, token: str) -> bool:
 
 
 def watch(connection: socket.socket) -> None:
-    """Notice when the machine at the other end has died."""
+    """Replace the read timeout with TCP keepalives, to detect a dead controller."""
     connection.settimeout(None)
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     tune_keepalive(connection, interval_s=SILENCE_S, probes=3)
 
 
 def obey(lines: Lines) -> None:
-    """One order after the other."""
+    """Handle requests sequentially until the connection closes."""
     for line in lines:
         order = json.loads(line)
         try:
@@ -98,13 +98,13 @@ def obey(lines: Lines) -> None:
 
 
 def answer(lines: Lines, value: Mapping[str, Any]) -> None:
-    """A line of JSON."""
+    """Send `value` as one line of JSON."""
     lines.write(json.dumps(value).encode() + b"\n")
     lines.flush()
 
 
 def about() -> dict[str, Any]:
-    """What this machine is, and whether its disk may be filled."""
+    """Describe this host, including whether its data disk is safe to fill."""
     size_mb = shutil.disk_usage(DATA).total >> 20
     system = platform.freedesktop_os_release().get("PRETTY_NAME", platform.system())
     text = f"{system}, Linux {platform.release()}, {platform.machine()}, Python {platform.python_version()}"
@@ -112,20 +112,20 @@ def about() -> dict[str, Any]:
 
 
 def strike(kind: str, options: Mapping[str, Any]) -> None:
-    """Break something, as fast as possible. The kinds are those of `paxos_twisted_lab.faults`."""
+    """Inject a fault without waiting for its effect. `paxos_twisted_lab.faults` defines the kinds."""
     if kind in ("kill", "freeze"):
         run("systemctl", "kill", f"--signal={'KILL' if kind == 'kill' else 'STOP'}", UNIT)
     elif kind == "stop":
         run("systemctl", "stop", "--no-block", UNIT)
     elif kind == "full":
         fill_disk()
-    else:  # nothing but the ports of the cluster: ssh and we go on
+    else:  # Filter only the cluster's ports, so that SSH and the agent stay reachable.
         ways = {"both": ["input", "output"], "in": ["input"], "out": ["output"]}[options.get("way", "both")]
         run("nft", "--file", "-", text=rules(ways, options["ports"], int(options.get("lost", 1000))))
 
 
 def rules(ways: Sequence[str], ports: Sequence[int], lost: int) -> str:
-    """For nft: so many of a thousand packets do not pass."""
+    """Build an nftables ruleset that drops `loss_per_mille` of every 1,000 packets on the given ports."""
     places = ", ".join(str(int(port)) for port in ports)
     dice = f"numgen random mod 1000 < {lost} " if lost < 1000 else ""
     lines = [f"table inet {TABLE} {{"]
@@ -136,7 +136,7 @@ def rules(ways: Sequence[str], ports: Sequence[int], lost: int) -> str:
 
 
 def fill_disk() -> None:
-    """Take all that is left, and also what the node holds back for such a day."""
+    """Fill the data disk, including the space that the node reserves as ballast."""
     _take_the_rest()
     for ballast in DATA.rglob("ballast"):
         ballast.unlink()
@@ -156,7 +156,7 @@ def _take_the_rest() -> None:
 
 
 def wait_gone(kind: str) -> None:
-    """systemd starts no node that it takes for alive."""
+    """Wait until systemd reports a killed or stopped node as down. Until then, a start request has no effect."""
     deadline = time.monotonic() + GONE_S
     while kind in ("kill", "stop") and time.monotonic() < deadline:
         if run("systemctl", "is-active", UNIT, check=False).strip() in ("inactive", "failed"):
@@ -165,7 +165,7 @@ def wait_gone(kind: str) -> None:
 
 
 def mend() -> None:
-    """Undo whatever was done."""
+    """Remove all faults and start the node."""
     run("nft", "delete", "table", "inet", TABLE, check=False)
     FILLER.unlink(missing_ok=True)
     run("systemctl", "kill", "--signal=CONT", UNIT, check=False)
@@ -173,14 +173,14 @@ def mend() -> None:
 
 
 def leave() -> None:
-    """The same, and let systemd start dead nodes again."""
+    """Re-enable automatic restarts and remove all faults."""
     NO_RESTART.unlink(missing_ok=True)
     run("systemctl", "daemon-reload")
     mend()
 
 
 def notify(text: str) -> None:
-    """Tell the service manager."""
+    """Send a status notification to systemd, if `NOTIFY_SOCKET` is set."""
     address = os.environ.get("NOTIFY_SOCKET", "")
     if address:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
@@ -188,7 +188,7 @@ def notify(text: str) -> None:
 
 
 def run(*command: str, text: str | None = None, check: bool = True) -> str:
-    """Run a command and return what it printed."""
+    """Run a command and return its stdout."""
     done = subprocess.run(command, input=text or "", capture_output=True, text=True, check=False)
     if check and done.returncode:
         raise OSError(f"{' '.join(command)} failed with {done.returncode}: {' '.join(done.stderr.split())}")

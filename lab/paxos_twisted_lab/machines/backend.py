@@ -1,4 +1,4 @@
-"""A world of machines: the nodes of an inventory, and an agent on each machine that breaks it."""
+"""The experiment backend for an Ansible inventory, with a fault injection agent on each host."""
 
 import json
 import subprocess
@@ -39,30 +39,30 @@ from paxos_twisted_lab.faults import (
 from paxos_twisted_lab.live_backend import Live
 
 READY_S: Final = 90.0
-"""A machine has booted by then, and its node is ready."""
+"""Maximum time for a host to boot and for its node to become ready."""
 
 NODE_S: Final = 20.0
-"""Those that cannot answer are not asked, and a busy machine takes its time."""
+"""Timeout for admin API requests. It can be generous, because nodes that are known to be down are skipped."""
 
 AGENT_S: Final = 60.0
-"""An agent has done what it was told by then."""
+"""Timeout for requests to an agent."""
 
 POLL_S: Final = 0.05
 
 STILL: Final = (KILL, STOP, FREEZE, POWER)
-"""Who was hit by these does not answer."""
+"""Fault kinds that leave a node unable to respond."""
 
 
 class Plan(msgspec.Struct, forbid_unknown_fields=True):
-    """machines.json beside cluster.yml: what the role crash_test has prepared."""
+    """The contents of `machines.json`, which the `run_crash_test` Ansible role writes."""
 
     token: str
     agents: dict[NodeId, str]
-    """Where they listen."""
+    """The address of each node's agent."""
     hosts: dict[NodeId, str]
-    """Names in the inventory."""
+    """The inventory hostname of each node."""
     power_cut: list[str] = []
-    """A command of this machine that cuts the power of `{}`; empty: nothing can."""
+    """A local command that powers off the host substituted for `{}`, or an empty list if there is none."""
     power_on: list[str] = []
     relay: str = ""
     """The host:port of the metrics relay, or "" if there is none."""
@@ -70,23 +70,23 @@ class Plan(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Machines(Live):
-    """See `paxos_twisted_lab.backend.World`. As a context manager it leaves nothing broken."""
+    """A `paxos_twisted_lab.backend.Backend` for remote hosts. As a context manager, it heals the hosts on exit."""
 
     def __init__(self, work_dir: Path, folder: Path) -> None:
         """Connect to the agents.
 
         Args:
             work_dir: The private directory with `cluster.yml`, `machines.json` and the credentials.
-            folder: The directory for results. Users share it, so it must not contain or link to credentials.
+            directory: The directory for results. Users share it, so it must not contain or link to credentials.
 
         Raises:
-            ClusterError: one does not answer.
+            ClusterError: An agent is unreachable.
         """
         super().__init__(load(work_dir / "cluster.yml"), folder, NODE_S)
         self.plan = msgspec.json.decode((work_dir / "machines.json").read_bytes(), type=Plan)
         self._agents = {node: _Agent(place, self.plan) for node, place in self.plan.agents.items()}
         self._still: dict[NodeId, str] = {}
-        """Nodes that cannot answer, and why."""
+        """The active fault kind of each node that cannot respond."""
         ahead_ns = date_ns(0)
         clocks = ask_all(self.apis.values(), lambda api: compare_clocks(api, ahead_ns))
         known = {node: clock for node, clock in clocks.items() if isinstance(clock, Clock)}
@@ -106,7 +106,6 @@ class Machines(Live):
             agent.close()
 
     async def up(self, *nodes: NodeId) -> None:
-        """See `World`."""
         waiting = set(nodes or self.config.members)
         why: dict[NodeId, str] = {}
         deadline = time.monotonic() + READY_S * self.crowd()
@@ -119,16 +118,14 @@ class Machines(Live):
             await deferLater(self.clock, POLL_S)
 
     async def status(self) -> Statuses:
-        """See `World`."""
         silent = {node: NodeUnreachable(f"its fault: {why}") for node, why in self._still.items()}
         return {**await deferToThread(ask_all, self.running(), NodeApi.status), **silent}
 
     def running(self) -> Sequence[NodeApi]:
-        """Those that no fault keeps from answering."""
+        """Return the admin clients of the nodes that no fault has made unresponsive."""
         return [api for node, api in self.apis.items() if node not in self._still]
 
     def cannot(self, fault: Fault) -> str:
-        """See `World`."""
         if fault.kind == POWER and not self.plan.power_cut:
             return "crash_test_power_cut is not set (in the virtual lab, it requires root or passwordless sudo)"
         if fault.kind == FULL and not all(agent.about["has_small_disk"] for agent in self._agents.values()):
@@ -137,7 +134,6 @@ class Machines(Live):
         return "" if fault.kind in known else f"machines know no fault {fault.kind!r}"
 
     async def strike(self, fault: Fault) -> Blow:
-        """See `World`."""
         await self.remember()
         begun_ns = self.now_ns()
         if fault.kind in (MESSAGES, HANDOVER):
@@ -158,7 +154,6 @@ class Machines(Live):
         return Blow(fault, begun_ns, self.now_ns())
 
     async def mend(self, blow: Blow) -> None:
-        """See `World`."""
         blow.mended_ns = self.now_ns()
         nodes, kind = blow.fault.nodes, blow.fault.kind
         if kind == MESSAGES:
@@ -173,8 +168,12 @@ class Machines(Live):
         await self.up(*nodes)
 
     async def guests(self, requests: int, seed: int) -> tuple[Path, int]:
-        """Let a client on each machine make so many requests, all at once. Returns a file with what they saw, by our
-        clock, and how many of the requests took no slot."""
+        """Run one client on each host concurrently, with `requests` requests each.
+
+        Returns:
+            The path of their combined history, with times on the local clock, and the number of reads that bypassed the
+            log.
+        """
         path, reads = self.folder / "guests.jsonl", 0
         orders = {node: {"do": "guest", "requests": requests, "seed": seed + node} for node in self._agents}
         told = await self._agents_do(orders)
@@ -188,7 +187,6 @@ class Machines(Live):
         return path, reads
 
     def facts(self) -> Mapping[str, str]:
-        """See `World`."""
         shared = self.config.shared
         return {
             "paxos-twisted": paxos_twisted.__version__,
@@ -199,7 +197,7 @@ class Machines(Live):
         }
 
     async def _agents_do(self, orders: Mapping[NodeId, Mapping[str, Any]]) -> dict[NodeId, dict[str, Any]]:
-        """Give an order to several agents at the same time."""
+        """Send requests to several agents concurrently, and return their replies."""
         answers = {node: deferToThread(self._agents[node].ask, order) for node, order in orders.items()}
         return {node: await answer for node, answer in answers.items()}
 
@@ -214,7 +212,7 @@ def prepare_machines(inventory: Path, work_dir: Path) -> None:
     """Start the agents with Ansible, and write their addresses and the credentials to `work_dir`.
 
     Raises:
-        ClusterError: it cannot. Ansible has said why.
+        ClusterError: The playbook could not be run or failed. Its output goes to stderr.
     """
     playbooks = Path(paxos_twisted.__file__).parents[1] / "ansible"
     words = ["ansible-playbook", "--inventory", str(inventory.absolute()), "failover_test.yml"]
@@ -233,7 +231,7 @@ def prepare_machines(inventory: Path, work_dir: Path) -> None:
 
 
 class _Agent:
-    """One connection to the agent of a machine, see `paxos_twisted_lab.machines.agent`."""
+    """A blocking connection to a host's `paxos_twisted_lab.machines.agent`."""
 
     def __init__(self, place: str, plan: Plan) -> None:
         self._place = place
@@ -246,16 +244,16 @@ class _Agent:
         self.about = self._answer()
 
     def ask(self, order: Mapping[str, Any]) -> dict[str, Any]:
-        """Give an order, and wait until it is done.
+        """Send a request and return the reply.
 
         Raises:
-            ClusterError: it cannot be done, or the agent is gone.
+            ClusterError: The request failed, or the connection was lost.
         """
         self._lines.write(json.dumps(order).encode() + b"\n")
         return self._answer()
 
     def close(self) -> None:
-        """The agent mends its machine, and ends."""
+        """Close the connection, which causes the agent to exit and heal its host."""
         self._lines.close()
         self._socket.close()
 

@@ -1,7 +1,8 @@
-"""`python -m paxos_twisted_lab.machines.remote_client CONFIG REQUESTS SEED`: a client of a story that runs on another
-machine.
+"""A client that the agent runs on a remote host during an experiment.
 
-Prints what it has seen, as JSON: its history, by the date of this machine.
+    python -m paxos_twisted_lab.machines.remote_client CONFIG REQUESTS SEED
+
+It prints a JSON object with its history and the offset from this host's monotonic clock to its wall clock.
 """
 
 import json
@@ -25,7 +26,7 @@ POLL_S = 0.005
 
 
 def main() -> None:
-    """Make the requests, one after the other."""
+    """Send the requests sequentially and print the history."""
     path, requests, seed = sys.argv[1:]
     world = Live(config.load(Path(path)), Path())
 

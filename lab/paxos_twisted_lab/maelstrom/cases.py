@@ -1,4 +1,7 @@
-"""What programs have to stand: each trial is a story of a few lines, on a cluster of its own. A point for each."""
+"""Maelstrom test cases. Each runs one nemesis against a new cluster.
+
+The docstring of a nemesis function is shown to users as its description.
+"""
 
 import asyncio
 import contextlib
@@ -19,34 +22,34 @@ from paxos_twisted_lab.maelstrom.recording import film_of
 from paxos_twisted_lab.maelstrom.workloads import Workload
 
 HOLD_S: Final = 5.0
-"""So long something stays wrong: most programs look for another leader by then."""
+"""Duration of a network fault. It is long enough for most implementations to start an election."""
 
 LATE_MS: Final = (0.0, 100.0)
 LOSS: Final = 0.1
 
 
 async def calm(stage: Stage) -> None:
-    """No faults at all."""
+    """Run without faults."""
     await stage.load(3)
     stage.check_kinds()
 
 
 async def late(stage: Stage) -> None:
-    """Messages between nodes take up to 100 ms, and overtake each other."""
+    """Delay messages between nodes by up to 100 ms, which reorders them."""
     stage.network.delay_ms = LATE_MS
     await stage.load(HOLD_S)
     await stage.heal("When messages come in time again")
 
 
 async def lossy(stage: Stage) -> None:
-    """Every tenth message between nodes is lost."""
+    """Drop 10% of the messages between nodes."""
     stage.network.loss = LOSS
     await stage.load(HOLD_S)
     await stage.heal("When messages are no longer lost")
 
 
 async def cut(stage: Stage) -> None:
-    """A minority is cut off, twice."""
+    """Partition a minority of the nodes twice."""
     await stage.load(1)
     for _ in range(2):
         stage.cut_off(max(minority(stage), 1))
@@ -56,7 +59,7 @@ async def cut(stage: Stage) -> None:
 
 
 async def crash(stage: Stage) -> None:
-    """A minority is killed, one after the other."""
+    """Kill a minority of the nodes, one at a time."""
     for _ in range(minority(stage)):
         victim = stage.network.busiest()
         await stage.load(2, partial(stage.kill, victim))
@@ -64,7 +67,7 @@ async def crash(stage: Stage) -> None:
 
 
 async def restart(stage: Stage) -> None:
-    """All nodes are killed and started again: first one by one, then all at once. Their files stay."""
+    """Kill and restart each node, then all nodes at once, keeping their files."""
     for nodes in [*((node,) for node in stage.nodes), stage.nodes]:
         await stage.load(2, partial(stage.kill, *nodes))
         await stage.start(*nodes)
@@ -77,34 +80,34 @@ TRIALS: Final[dict[str, Callable[[Stage], Awaitable[None]]]] = {
 
 
 def minority(stage: Stage) -> int:
-    """How many nodes may fail."""
+    """Return the number of nodes that can fail without loss of quorum."""
     return (len(stage.nodes) - 1) // 2
 
 
 def about(trial: str) -> str:
-    """What happens in a trial, as a sentence."""
+    """Return the user-facing description of a nemesis."""
     return (TRIALS[trial].__doc__ or "").strip()
 
 
 class Outcome(NamedTuple):
-    """What a trial has shown."""
+    """The result of a test case."""
 
     trial: str
     verdict: Verdict
     text: str
-    """A sentence: what is wrong; or how much was asked."""
+    """The failure message, or request counts if the test passed."""
     seconds: float = 0.0
     calls: Sequence[Call] = ()
-    """All that was asked."""
+    """All workload requests that the clients sent."""
     proof: Wrong | None = None
     story: Sequence[Line] = ()
-    """The messages that led to it."""
+    """The messages that led to the violation."""
     film: Path | None = None
-    """The same as a page."""
+    """Path of the HTML recording, or None if no requests were sent."""
 
 
 class Task(NamedTuple):
-    """What programs are asked to do."""
+    """The workload, nemeses and cluster parameters with which to test programs."""
 
     workload: type[Workload]
     trials: Sequence[str]
@@ -113,11 +116,12 @@ class Task(NamedTuple):
 
 
 async def attempts(program: str, task: Task, folder: Path) -> AsyncIterator[Outcome]:
-    """Let a program go through all trials, one after the other. If it does not even start, this is said of all.
+    """Run the test cases in order. If the program fails to start, report that failure for all remaining cases.
 
     Args:
-        program: a file, or a command with arguments.
-        folder: for what the nodes write.
+        program: A file name, or a command line.
+        plan: The test cases to run.
+        directory: The directory for node files, histories and recordings.
     """
     broken: Outcome | None = None
     try:
@@ -136,7 +140,7 @@ async def attempts(program: str, task: Task, folder: Path) -> AsyncIterator[Outc
 
 
 async def attempt(trial: str, command: Sequence[str], task: Task, folder: Path) -> Outcome:
-    """Play a trial."""
+    """Run one test case on a new cluster."""
     rng = Random(f"{task.seed} {trial}")
     begun_s = time.monotonic()
     stage = Stage(command, task.workload(rng), task.nodes, rng, folder)

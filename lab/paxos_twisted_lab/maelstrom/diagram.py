@@ -1,4 +1,4 @@
-"""Why answers are wrong: the requests that contradict each other, drawn in time, and the messages that led to them."""
+"""Terminal rendering of a counterexample: a timeline of the conflicting requests, and a message trace."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
@@ -15,20 +15,20 @@ from paxos_twisted_lab.maelstrom.services import DIFFERENT, MISSING
 CALLS_SHOWN: Final = 8
 MESSAGES_SHOWN: Final = 16
 WORDS_SHOWN: Final = 70
-"""Letters of a message."""
+"""Maximum number of characters to show per message."""
 
 WORTH_TELLING_MS: Final = 0.5
-"""A message that took so long may have come too late."""
+"""Minimum delivery delay for which the trace shows a message's arrival time."""
 
 MEANING: Final = {MISSING: ": no such key", DIFFERENT: ": it holds something else"}
-"""Of the errors that are answers."""
+"""Descriptions of the error codes that are valid results."""
 
 STEP: Final = 3
-"""Letters between two moments of the drawing."""
+"""Number of columns between consecutive events in the timeline."""
 
 
 class Line(msgspec.Struct):
-    """A message, in words."""
+    """A message, formatted for the trace."""
 
     ms: float
     src: str
@@ -36,13 +36,13 @@ class Line(msgspec.Struct):
     type: str
     text: str
     came_ms: float | None = None
-    """When it came; None: never, or nobody looked."""
+    """Delivery time, or None if the message was not delivered or its delivery was not tracked."""
     lost: str = ""
-    """Why it never came."""
+    """The reason the message was dropped, or "" if it was not."""
 
 
 def story(proof: Wrong, sent: Iterable[Sent]) -> list[Line]:
-    """What clients and nodes said to each other about the values in question. Time begins with the first request."""
+    """Collect the messages that involve the counterexample's values, with times relative to its first request."""
     if not proof.calls:
         return []
     begun_ns = min(call.begun_ns for call in proof.calls)
@@ -70,7 +70,7 @@ def _line(time_ns: int, src: str, dest: str, body: dict[str, Any]) -> Line:
 
 
 def drawing(proof: Wrong, lines: Sequence[Line]) -> Iterator[Text]:
-    """Both, for a terminal."""
+    """Render the request timeline, followed by the message trace."""
     yield from _bars(proof.calls[-CALLS_SHOWN:])
     yield Text()
     if len(lines) > MESSAGES_SHOWN:
@@ -90,7 +90,7 @@ def drawing(proof: Wrong, lines: Sequence[Line]) -> Iterator[Text]:
 
 
 def _bars(calls: Sequence[Call]) -> Iterator[Text]:
-    """A row for each request, from its beginning to its answer. Only the order of these moments is true to life."""
+    """Render one bar per request, from invocation to reply. The bars show event order and are not to scale."""
     calls = sorted(calls, key=lambda call: call.begun_ns)
     moments = sorted({moment for call in calls for moment in (call.begun_ns, call.ended_ns) if moment is not None})
     labels = [asked(call) for call in calls]
@@ -104,12 +104,12 @@ def _bars(calls: Sequence[Call]) -> Iterator[Text]:
 
 
 def asked(call: Call) -> str:
-    """Who wants what."""
+    """Format a request with its client and node."""
     return f"c{call.client} at {call.node}: {cut(f'{call.kind} {in_short(call.body)}')}"
 
 
 def told(call: Call) -> str:
-    """The answer."""
+    """Format the reply to a request."""
     if call.reply is None:
         return "no answer"
     if call.code is not None:
@@ -118,7 +118,7 @@ def told(call: Call) -> str:
 
 
 def cut(words: str, length: int = WORDS_SHOWN) -> str:
-    """Words of others, on one line."""
+    """Escape control characters in untrusted text, and truncate it to `length` characters."""
     words = visible(words.strip())
     return words if len(words) <= length else f"{words[: length - 1]}…"
 

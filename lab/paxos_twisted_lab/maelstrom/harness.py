@@ -1,4 +1,4 @@
-"""A cluster of programs for one trial: processes, their network, the services, and clients that keep asking."""
+"""The environment for one Maelstrom test case: node processes, network, services and clients."""
 
 import asyncio
 import time
@@ -18,42 +18,45 @@ from paxos_twisted_lab.maelstrom.workloads import Workload
 CLIENTS_PER_NODE: Final = 2
 
 NEAR_MS: Final = (0.0, 5.0)
-"""How long messages between nodes take when nothing is wrong."""
+"""Range of message delays between nodes when no fault is active."""
 
 START_S: Final = 10.0
-"""A program has so long to answer `init`: some languages start slowly."""
+"""Timeout for `init` and `topology` requests. It allows for runtimes that start slowly."""
 
 ANSWER_S: Final = 1.0
-"""Then a client gives up, and nobody knows what came of its request."""
+"""Timeout for workload requests. A request that times out has an unknown outcome."""
 
 SERVED_S: Final = 10.0
-"""A cluster that is whole again answers somebody by then."""
+"""Time within which a healed cluster must complete a request."""
 
 THINK_S: Final = (0.0, 0.04)
-"""Between an answer and the next request of the client."""
+"""Range of the delay between a reply and the client's next request."""
 
 AFTER_ERROR_S: Final = 0.1
 
 SETTLE_S: Final = 10.0
-"""By then all nodes know everything, when the network is whole."""
+"""Time within which eventually consistent nodes must converge on a healthy network."""
 
 ANSWERS_BYTES_MAX: Final = 32 * 1024 * 1024
-"""Between two looks at all answers. Then they need several times as much memory."""
+"""Limit on reply bytes per node between checks. Decoded replies take several times as much memory."""
 
 LOOK_S: Final = 0.3
 
 ASKED_ENOUGH: Final = 10
-"""Requests of a kind, of which one at least must be carried out."""
+"""Number of requests of one type after which at least one must have succeeded."""
 
 ANSWERED_WELL: Final = frozenset({MISSING, DIFFERENT})
-"""Errors that say what a key holds."""
+"""Error codes that are valid results, because they describe the state of a key."""
 
 
 class Client:
-    """Asks one node, one thing at a time.
+    """A client that sends one request at a time to a single node.
 
     Args:
-        fields: each kind of request, and the field that its answer must have.
+        number: The client's numeric ID.
+        node: The node to send requests to.
+        network: The network to attach to.
+        fields: The field that the reply must contain, by request type.
     """
 
     def __init__(self, number: int, node: str, network: Network, fields: Mapping[str, str]) -> None:
@@ -63,13 +66,13 @@ class Client:
         self._fields = fields
         self._network = network
         self.heard_bytes = 0
-        """Of answers since somebody has set this to 0."""
+        """Reply bytes received since the harness last reset this counter."""
         self._asked = 0
         self._waiting: tuple[Call, asyncio.Future[Json]] | None = None
         network.receivers[self.name] = self._hear
 
     async def ask(self, body: Json, timeout_s: float = ANSWER_S) -> Call:
-        """Ask, and wait for the answer; but not for ever."""
+        """Send a request and wait for the reply. On timeout, the returned call has no reply."""
         self._asked += 1
         call = Call(self.number, self._asked, self.node, body, time.monotonic_ns())
         answer: asyncio.Future[Json] = asyncio.get_running_loop().create_future()
@@ -94,7 +97,7 @@ class Client:
                 answer.set_result(message.body)
 
     def _wrong(self, body: Json, size: int) -> str:
-        """What is wrong with an answer, as the end of a sentence. Nothing if it comes too late, or once more."""
+        """Return an error message suffix if the reply is invalid, otherwise "". Late and duplicate replies pass."""
         number, kind = body.get("in_reply_to"), body.get("type")
         if number is None:
             return ", without in_reply_to: the msg_id of the request"
@@ -129,12 +132,14 @@ class Strike(NamedTuple):
 
 
 class Stage:
-    """What a trial is played on.
+    """A cluster of node processes, with its network and clients.
 
     Args:
-        command: starts a node.
-        count: number of nodes.
-        folder: for what they write.
+        command: The command that starts a node.
+        workload: The request generator and checker.
+        count: The number of nodes.
+        rng: The source of randomness for faults and timing.
+        directory: The directory for node files and logs.
     """
 
     def __init__(self, command: Sequence[str], workload: Workload, count: int, rng: Random, folder: Path) -> None:
@@ -143,7 +148,7 @@ class Stage:
         self.calls: list[Call] = []
         self.nodes = tuple(f"n{number}" for number in range(1, count + 1))
         self.trouble: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-        """What is wrong with a program, as soon as it is known."""
+        """A future that resolves with a message when a node first crashes or violates the protocol."""
         self.strikes: list[Strike] = []
         self.network = Network(rng, time.monotonic_ns, self._on_trouble)
         self.network.nodes = frozenset(self.nodes)
@@ -158,13 +163,13 @@ class Stage:
             for number in range(CLIENTS_PER_NODE * count)
         ]
 
-    # What trials do
+    # Nemesis API
 
     async def start(self, *nodes: str) -> None:
-        """Start programs, and tell them who they are.
+        """Start node processes, and send them `init` and, if the workload needs it, `topology`.
 
         Raises:
-            Misbehaved: one does not answer.
+            NodeProtocolError: A node failed to start or did not acknowledge a request.
         """
         for node in nodes:
             program = self._programs[node] = Program(node, self.network.take, self._on_trouble)
@@ -179,14 +184,15 @@ class Stage:
             await self._tell({node: {"type": "topology", "topology": neighbours} for node in nodes})
 
     async def load(self, seconds: float, strike: Callable[[], Awaitable[None]] | None = None) -> None:
-        """Let the clients of all nodes that live ask for a while, and judge what they were told.
+        """Run the clients of all live nodes, then check the history.
 
         Args:
-            strike: is called in the middle.
+            seconds: The duration of the load.
+            inject_fault: Called halfway through the load.
 
         Raises:
-            Wrong: that cannot be right.
-            Undecided: it may be or not.
+            InvalidHistoryError: The history violates the workload's consistency model.
+            InconclusiveError: The checker could not reach a verdict.
         """
         until = time.monotonic() + seconds
         alive = [client for client in self._clients if client.node not in self.network.dead]
@@ -201,27 +207,27 @@ class Stage:
             client.heard_bytes = 0
 
     def cut_off(self, count: int) -> None:
-        """Cut the connections between some nodes and the others. One of them is the leader, if there is one."""
+        """Partition `count` nodes from the rest, including the busiest node, which is probably the leader."""
         first = self.network.busiest()
         others = self.rng.sample([node for node in self.nodes if node != first], count - 1)
         self.network.cut_off = frozenset([first, *others])
         self._note("is cut off", first, *others)
 
     async def kill(self, *nodes: str) -> None:
-        """Kill programs, like a crash."""
+        """Crash nodes with SIGKILL."""
         self.network.dead.update(nodes)
         self._note("is killed", *nodes)
         for node in nodes:
             await self._programs[node].kill()
 
     async def heal(self, after: str) -> None:
-        """Let all messages come again, and wait until somebody is served.
+        """Remove all network faults, wait for a request to succeed, and audit the state for lost data.
 
         Args:
-            after: what was wrong, for people.
+            context: The opening phrase of the error message, such as "After startup".
 
         Raises:
-            Wrong: nobody is.
+            InvalidHistoryError: No request succeeded in time, or the history is invalid.
         """
         network = self.network
         self._note("is connected again", *network.cut_off)
@@ -238,10 +244,10 @@ class Stage:
             await self.load(LOOK_S)
 
     async def settle(self) -> None:
-        """Wait until each node is as it should be, where there is such a thing.
+        """Read every live node until two consecutive rounds are correct, if the workload has final reads.
 
         Raises:
-            Wrong: one is not, after a long time.
+            InvalidHistoryError: The nodes did not converge in time.
         """
         if not self.workload.is_read_last:
             return
@@ -254,7 +260,7 @@ class Stage:
                     raise Wrong(f"{silent[0].node} does not answer the last read", silent[:1])
                 self.workload.judge_last(self.calls, last)
                 if is_well:
-                    return  # and it stays so
+                    return
                 is_well = True
             except Wrong:
                 is_well = False
@@ -265,10 +271,10 @@ class Stage:
             await asyncio.sleep(LOOK_S)
 
     def check_kinds(self) -> None:
-        """Whether each kind of request is carried out at all.
+        """Check that every request type with enough attempts has succeeded at least once.
 
         Raises:
-            Wrong: one never was.
+            InvalidHistoryError: All requests of some type failed.
         """
         for kind in self.workload.answers:
             asked = [call for call in self.calls if call.kind == kind]
@@ -278,11 +284,11 @@ class Stage:
                 raise Wrong(f"no {kind} was ever carried out; {said}")
 
     async def close(self) -> None:
-        """Kill everything."""
+        """Kill all node processes."""
         self.network.dead.update(self.nodes)
         await asyncio.gather(*(program.kill() for program in self._programs.values()))
 
-    # Inside
+    # Helpers
 
     def _note(self, what: str, *nodes: str) -> None:
         self.strikes += [Strike(time.monotonic_ns(), node, what) for node in nodes]
@@ -296,7 +302,7 @@ class Stage:
         self.network.send(name, message.src, reply)
 
     async def _tell(self, bodies: dict[str, Json]) -> None:
-        """Ask each node one thing that it must answer."""
+        """Send one setup request to each node, and require it to succeed."""
         by_node = {client.node: client for client in self._clients}
         calls = await asyncio.gather(*(by_node[node].ask(body, START_S) for node, body in bodies.items()))
         for call in calls:

@@ -1,4 +1,4 @@
-"""The linearizable key-value store: judged by our checker, and explained with as few requests as possible."""
+"""The `lin-kv` workload: linearizability checking and counterexample shrinking for a key-value store."""
 
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence
@@ -19,31 +19,30 @@ from paxos_twisted_lab.maelstrom.services import DIFFERENT, MISSING
 from paxos_twisted_lab.maelstrom.workloads import VALUES_FROM, Workload
 
 BUDGET_STEPS: Final = 1_000_000
-"""Some seconds."""
+"""Step budget for each check, which amounts to a few seconds."""
 
 RIVALS: Final = 3
-"""Other writes that a picture shows, when reads contradict each other."""
+"""Maximum number of competing writes to show when reads contradict each other."""
 
 SHORTEN_STEPS: Final = 20_000
-"""For each attempt to leave something out."""
+"""Step budget for each shrinking attempt."""
 
 KEYS_AT_ONCE: Final = 2
 REQUESTS_PER_KEY: Final = 40
-"""Then it is let alone, so that no search is long."""
+"""Average number of requests after which a key is retired, to keep the search short."""
 
 
 class Rules(KvModel):
-    """Those of our own store. But "it holds something else" may also be said of a key that does not exist."""
+    """The key-value model, relaxed to let a compare-and-set on a missing key fail with a value mismatch."""
 
     def step(self, state: State, op: KvOp, result: KvResult | None) -> State | None:
-        """As in the base class."""
         if isinstance(op, CompareAndSet) and result == Different(True) and state == (ABSENT,):
             return state
         return super().step(state, op, result)
 
 
 class LinKv(Workload):
-    """A store that behaves like one machine."""
+    """A workload of reads, writes and compare-and-set operations that must be linearizable."""
 
     name = "lin-kv"
     about = "hold keys and values like one machine"
@@ -54,12 +53,12 @@ class LinKv(Workload):
         super().__init__(rng)
         self._asked = 0
         self._newest: dict[int, Any] = {}
-        """Key -> what it held lately, as far as clients know."""
+        """The most recently observed value of each key."""
         self._again: list[int] = []
-        """Keys that are to be read."""
+        """Keys that the current audit has yet to read."""
 
     def draw(self) -> Json:
-        """A read, a write or a change of a key that others use as well."""
+        """Return a pending audit read, or a random operation on one of the active keys."""
         if self._again:
             return {"type": "read", "key": self._again.pop()}
         turn = self._asked // (KEYS_AT_ONCE * REQUESTS_PER_KEY)
@@ -74,23 +73,23 @@ class LinKv(Workload):
         return {"type": "cas", "key": key, "from": self._newest[key], "to": value}
 
     def look_back(self) -> None:
-        """Read all keys."""
+        """Queue a read of every key that is known to have a value."""
         self._again = list(self._newest)
 
     @property
     def is_looking_back(self) -> bool:
-        """Some are not read yet."""
+        """Whether any audit reads have yet to be sent."""
         return bool(self._again)
 
     def on_answer(self, call: Call) -> None:
-        """Remember what a key holds."""
+        """Record the value that a successful request read or wrote."""
         if call.reply is not None and call.is_done:
             value = {**call.body, **call.reply}.get("to" if call.kind == "cas" else "value")
             if value is not None:
                 self._newest[call.body["key"]] = value
 
     def judge(self, calls: Sequence[Call]) -> None:
-        """There is an order of all requests that explains every answer."""
+        """Check that the history is linearizable, and raise with a shrunk counterexample if it is not."""
         history = history_of(calls)
         verdict = check_recorded(Rules(), history, BUDGET_STEPS)
         if verdict.outcome is Outcome.UNKNOWN:
@@ -103,7 +102,8 @@ class LinKv(Workload):
             values = {_bytes(value): value for call in found for value in _values(call)}
             written = [call for call in on_key if _changed(call) is not None and _bytes(_changed(call)) in values]
             refused = [call for call in written if _result(call) is None and not call.is_open]
-            if all(_changed(call) is None for call in found):  # they only looked: where does it come from?
+            # The counterexample has only reads, so add the writes of the values that they saw.
+            if all(_changed(call) is None for call in found):
                 found += [*written, *_rivals(on_key, written, found)] if len(found) > 1 and written else written
             names = {(call.client, call.number) for call in [*found, *refused]}
             raise Wrong(
@@ -116,12 +116,12 @@ class LinKv(Workload):
 
     @staticmethod
     def as_history(calls: Sequence[Call]) -> bytes:
-        """As `paxosctl check-history` reads it."""
+        """Encode the calls in the format that `paxosctl check-history` reads."""
         return b"".join(write_history(history_of(calls), Rules()))
 
 
 def history_of(calls: Iterable[Call]) -> History[KvOp, KvResult]:
-    """The same calls, as our checker knows them."""
+    """Convert Maelstrom calls to a checker history."""
     history: History[KvOp, KvResult] = History()
     moments: list[tuple[int, bool, Call]] = []
     for call in calls:
@@ -143,14 +143,14 @@ def history_of(calls: Iterable[Call]) -> History[KvOp, KvResult]:
 
 
 def shortest(calls: Sequence[Call]) -> list[Call]:
-    """Leave out what is not needed to see that these calls, all on one key, contradict each other."""
+    """Shrink a non-linearizable history on one key to a small counterexample."""
     known = [call for call in calls if _result(call) is not None or call.is_open]
     found = [_shortened(_first_wrong(known, rules), rules) for rules in (Rules(), Rules(fresh=False))]
     return min((some for some in found if some), key=len, default=known)
 
 
 def _rivals(calls: Sequence[Call], written: Sequence[Call], looks: Sequence[Call]) -> list[Call]:
-    """The last writes that may have come behind these, and before those who looked had their answers."""
+    """Return the last writes that could have taken effect after `written` and before `reads` completed."""
     begin_ns = min(call.begun_ns for call in written)
     end_ns = max(call.ended_ns or 0 for call in looks)
     writes = [call for call in _rest(calls, written) if _changed(call) is not None and call.begun_ns <= end_ns]
@@ -158,8 +158,10 @@ def _rivals(calls: Sequence[Call], written: Sequence[Call], looks: Sequence[Call
 
 
 def _first_wrong(calls: Sequence[Call], rules: Rules) -> list[Call]:
-    """Up to the first answer that contradicts others. If the key may have held anything before, also only from the last
-    moment on from which they still do. Nothing, if all may be right."""
+    """Return the shortest prefix of `calls` that shows a violation, or an empty list if none is found.
+
+    If the model allows any initial value, also drop as much of the start as possible.
+    """
     if not _is_wrong(calls, rules):
         return []
     moments = sorted({call.ended_ns for call in calls if call.ended_ns is not None})
@@ -173,7 +175,7 @@ def _first_wrong(calls: Sequence[Call], rules: Rules) -> list[Call]:
 
 
 def _until(calls: Iterable[Call], end_ns: int) -> list[Call]:
-    """What was known then."""
+    """Truncate the history at `end_ns`, treating calls that were in flight then as indeterminate."""
     return [
         call if call.ended_ns is not None and call.ended_ns <= end_ns else _open(call)
         for call in calls
@@ -182,7 +184,7 @@ def _until(calls: Iterable[Call], end_ns: int) -> list[Call]:
 
 
 def _since(calls: Iterable[Call], begin_ns: int) -> list[Call]:
-    """What began then or later, and what may have been done then or later."""
+    """Drop calls that completed before `begin_ns`, treating calls that were in flight then as indeterminate."""
     return [
         call if call.begun_ns >= begin_ns else _open(call)
         for call in calls
@@ -195,9 +197,11 @@ def _open(call: Call) -> Call:
 
 
 def _shortened(left: list[Call], rules: Rules) -> list[Call]:
-    """If the whole could be put in order, so could what is left: what only looked may go, a cas may count as a write,
-    and a value may go with all that is known of it, its write and whoever saw or replaced it. But values stay if
-    somebody saw that a key did *not* hold something.
+    """Simplify a counterexample greedily, keeping each change after which the violation persists.
+
+    Every change preserves linearizability, so shrinking cannot introduce a false violation. The changes are: dropping a
+    read, weakening a compare-and-set to a write, and dropping a value together with all calls that depend on it. Values
+    are not dropped if a compare-and-set failed with a mismatch, since any of them could have caused it.
     """
 
     def leave_out(fewer: list[Call]) -> None:
@@ -230,7 +234,7 @@ def _rest(calls: Sequence[Call], some: Sequence[Call]) -> list[Call]:
 
 
 def _all_about(calls: Sequence[Call], value: Any) -> list[Call]:
-    """Everything that a value has to do with, and what came of that."""
+    """Return the calls that involve `value` and, transitively, the values that replaced it."""
     found = [call for call in calls if value in _values(call)]
     for changed in [_changed(call) for call in found]:
         if changed is not None and changed != value:
@@ -239,14 +243,14 @@ def _all_about(calls: Sequence[Call], value: Any) -> list[Call]:
 
 
 def _changed(call: Call) -> Any:
-    """The value that a key may hold because of this call; None: it only looks."""
+    """Return the value that the call may have written, or None if it only read."""
     if call.kind == "read" or isinstance(_result(call), Different):
         return None
     return call.body["to" if call.kind == "cas" else "value"]
 
 
 def _values(call: Call) -> list[Any]:
-    """What a call wrote, or saw."""
+    """Return the values that the call wrote, compared or read."""
     seen = [call.body[name] for name in ("from", "to", "value") if name in call.body]
     if call.kind == "read" and call.reply is not None and call.is_done:
         seen.append(call.reply["value"])
@@ -265,7 +269,7 @@ def _op(call: Call) -> KvOp:
 
 
 def _result(call: Call) -> KvResult | None:
-    """What the answer says of the store; None: nothing."""
+    """Convert the reply to a key-value result, or return None if it reveals nothing about the state."""
     if call.reply is None:
         return None
     if call.code == MISSING and call.kind != "write":
@@ -281,6 +285,6 @@ def _result(call: Call) -> KvResult | None:
 
 
 def _bytes(value: Any) -> bytes:
-    if isinstance(value, float) and value.is_integer():  # some languages know no other numbers
+    if isinstance(value, float) and value.is_integer():  # Some languages represent all numbers as floats.
         value = int(value)
     return msgspec.json.encode(value, order="deterministic")

@@ -1,5 +1,4 @@
-"""The network between programs, clients and services: it carries lines of JSON, late, lost or not at all, and remembers
-what became of them."""
+"""A simulated network that routes, delays, drops and logs JSON messages between nodes, clients and services."""
 
 import asyncio
 import re
@@ -13,35 +12,37 @@ import msgspec
 from paxos_twisted.common.sanitize import shown, visible
 
 KEPT_BYTES_MAX: Final = 32 * 1024 * 1024
-"""Of old messages. The oldest are forgotten first."""
+"""Size limit of the message log. The oldest messages are evicted first."""
 
 ON_WAY_BYTES_MAX: Final = 64 * 1024 * 1024
-"""A program that has more on its way sends faster than anybody could read."""
+"""Limit on undelivered bytes. Exceeding it fails the test."""
 
 MESSAGES_MAX: Final = 10_000
-"""So many a node may send at once; and then so many more for each request of a client, and each second. Good programs
-need a tenth of that."""
+"""Capacity of each node's token bucket for sending messages.
+
+The bucket refills with each client request and over time. Well-behaved programs use about a tenth of the allowance.
+"""
 MESSAGES_PER_REQUEST: Final = 30
 MESSAGES_PER_S: Final = 500
 
 OVERHEAD_BYTES: Final = 500
-"""What a message needs beside its text."""
+"""Estimated memory overhead per message."""
 
 LINE_SHOWN: Final = 200
 
 NUMBERS: Final = re.compile(rb'"(msg_id|in_reply_to)": *\d+')
-"""What looks like a value, and is none."""
+"""Pattern for message IDs, which must not be mistaken for workload values."""
 
 
 CLIENT: Final = re.compile(r"c\d+")
 
 
 class Misbehaved(Exception):
-    """A program does what no node may do, or has ended. The text is a sentence about it."""
+    """A node failed to start, exited, violated the protocol or exceeded a resource limit."""
 
 
 class Body(msgspec.Struct):
-    """What the protocol says about bodies; all else is the programs' business. [Maelstrom, doc/protocol.md]"""
+    """The reserved fields of a message body. Other fields are not validated. [Maelstrom, doc/protocol.md]"""
 
     type: str = ""
     msg_id: int | None = None
@@ -49,7 +50,7 @@ class Body(msgspec.Struct):
 
 
 class Message(msgspec.Struct):
-    """A line."""
+    """A Maelstrom message envelope."""
 
     src: str
     dest: str
@@ -57,7 +58,7 @@ class Message(msgspec.Struct):
 
 
 class Sent(msgspec.Struct):
-    """A message, and what became of it."""
+    """A logged message and its delivery status."""
 
     time_ns: int
     src: str
@@ -65,27 +66,27 @@ class Sent(msgspec.Struct):
     line: bytes
     came_ns: int | None = None
     lost: str = ""
-    """Why it never came; empty: it did, or is on its way."""
+    """The reason the message was dropped, or "" if it was delivered or is in flight."""
 
     @property
     def body(self) -> dict[str, Any]:
-        """The body."""
+        """The decoded message body."""
         return _read(self.line).body
 
 
 _read: Final = msgspec.json.Decoder(Message).decode
 
 Receiver = Callable[[Message, bytes], object]
-"""Takes a message, and the line that it came in."""
+"""A callback that receives a message in both decoded and raw form."""
 
 
 class Network:
-    """Everybody is in reach of everybody; only what nodes say to each other is delayed or lost.
+    """A fully connected network in which delays, loss and partitions affect only messages between nodes.
 
     Args:
-        rng: decides about delays and losses.
-        now_ns: a monotonic clock.
-        on_trouble: is told why a program misbehaves.
+        rng: The source of randomness for delays and loss.
+        now_ns: A monotonic clock.
+        on_error: Called with a message when a node violates the protocol or a limit.
     """
 
     def __init__(self, rng: Random, now_ns: Callable[[], int], on_trouble: Callable[[str], object]) -> None:
@@ -94,27 +95,27 @@ class Network:
         self._on_trouble = on_trouble
         self.receivers: dict[str, Receiver] = {}
         self.nodes: frozenset[str] = frozenset()
-        """Names of the programs among the receivers."""
+        """Names of the receivers that are nodes."""
         self.delay_ms = (0.0, 0.0)
-        """Each message between two nodes takes a time between these. So they overtake each other."""
+        """Range of the random delay of messages between nodes. Unequal delays reorder messages."""
         self.loss = 0.0
-        """Share of the messages between nodes that never come."""
+        """Fraction of the messages between nodes to drop."""
         self.cut_off: frozenset[str] = frozenset()
-        """These nodes and the others do not hear each other."""
+        """Nodes that are partitioned from all other nodes."""
         self.dead: set[str] = set()
-        """Killed, and not yet told again who they are. They hear nothing else."""
+        """Nodes that were killed and have not been reinitialized. They receive only `init` messages."""
         self._requests = 0
         self._allowed: dict[str, tuple[float, float]] = {}
-        """Messages that a node may send, and for which time it was counted, see `_allowance`."""
+        """Token bucket of each node: its balance, and the value of `_total_tokens` at its last update."""
         self.sent: deque[Sent] = deque()
         self._kept_bytes = 0
         self._on_way_bytes = 0
 
     def take(self, src: str, line: bytes) -> None:
-        """A program has written a line.
+        """Validate and route a line of a node's output.
 
         Raises:
-            Misbehaved: it is no message, or one to nobody.
+            NodeProtocolError: The line is malformed, names an unknown endpoint, or exceeds the rate limit.
         """
         try:
             message = _read(line)
@@ -124,7 +125,7 @@ class Network:
                 f"{src} has written a line that is no message: {quoted(line)} ({error}). Only messages may stand on "
                 "standard output; write all else to standard error"
             ) from None
-        for name in (message.src, message.dest):  # a node may pass on what a client said, as that client
+        for name in (message.src, message.dest):  # A node may forward a request with the client as its source.
             if name not in self.receivers:
                 raise Misbehaved(
                     f"{src} writes {shown(name)} into a message, but nobody is called that: {quoted(line)}"
@@ -137,17 +138,17 @@ class Network:
         self._carry(src, message, line)
 
     def _allowance(self) -> float:
-        """What a node could have sent since the beginning."""
+        """Return the cumulative number of tokens granted to each node. Only differences are meaningful."""
         return self._requests * MESSAGES_PER_REQUEST + self._now_ns() / 1e9 * MESSAGES_PER_S
 
     def send(self, src: str, dest: str, body: dict[str, Any]) -> None:
-        """Something of ours speaks: a client or a service."""
+        """Send a message from a client or service."""
         self._requests += CLIENT.fullmatch(src) is not None
         message = Message(src, dest, body)
         self._carry(src, message, msgspec.json.encode(message))
 
     def _carry(self, src: str, message: Message, line: bytes) -> None:
-        """Bring it from `src` to where it goes; or not."""
+        """Log a message, and either drop it or schedule its delivery."""
         dest = message.dest
         size = len(line) + OVERHEAD_BYTES
         one = Sent(self._now_ns(), src, dest, line)
@@ -181,7 +182,7 @@ class Network:
                 self._on_trouble(str(error))
 
     def busiest(self) -> str:
-        """The node that has said most to the others lately: the leader, if there is one."""
+        """Return the live node that sent the most peer messages recently, which is usually the leader."""
         counts = dict.fromkeys(self.nodes, 0)
         for one in list(self.sent)[-2000:]:
             if one.src in counts and one.dest in counts:
@@ -190,8 +191,11 @@ class Network:
 
 
 def way_of(value: Any, sent: Iterable[Sent]) -> Iterator[Sent]:
-    """How a value went from node to node, and to services: the first message with it from each to each other, and one
-    that was lost before it. What clients hear is left out."""
+    """Yield the messages that propagated `value` between nodes and services.
+
+    For each link, this is the first delivered message that contains the value, and at most one undelivered message
+    before it.
+    """
     pattern = re.compile(rb"(?<![\w.])" + re.escape(msgspec.json.encode(value)) + rb"(?![\w.])")
     told: set[tuple[str, str, bool]] = set()
     for one in sent:
@@ -208,6 +212,6 @@ def way_of(value: Any, sent: Iterable[Sent]) -> Iterator[Sent]:
 
 
 def quoted(line: bytes) -> str:
-    """A line as a sentence quotes it."""
+    """Escape and truncate a raw line for use in an error message."""
     text = visible(line[: 4 * LINE_SHOWN].decode(errors="replace").strip())
     return text if len(text) <= LINE_SHOWN else f"{text[: LINE_SHOWN - 1]}…"

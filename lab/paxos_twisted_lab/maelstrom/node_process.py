@@ -1,6 +1,8 @@
-"""A program as a node: a process that reads messages on its standard input and writes them on its standard output.
+"""A Maelstrom node: a subprocess that exchanges messages over stdin and stdout.
 
-It may be wrong in any way. It is watched, read no faster than it is understood, and killed with all its children."""
+The program may be arbitrarily buggy, so its output and memory are limited and it is killed with its whole process
+group.
+"""
 
 import asyncio
 import contextlib
@@ -20,32 +22,33 @@ from paxos_twisted.common.sanitize import visible
 from paxos_twisted_lab.maelstrom.network import Misbehaved
 
 LINE_BYTES_MAX: Final = 4 * 1024 * 1024
-"""A longer line is no message."""
+"""Maximum length of a message."""
 
 UNREAD_BYTES_MAX: Final = 16 * 1024 * 1024
-"""A program that leaves more unread hangs."""
+"""Maximum stdin backlog. A node that exceeds it is considered hung."""
 
 MEMORY_BYTES_MAX: Final = 1024 * 1024 * 1024
 
 LINES_AT_ONCE: Final = 100
-"""Then others have their turn."""
+"""Number of lines to process before yielding to the event loop."""
 
 LOG_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Of what a program writes to standard error. The rest is read and forgotten."""
+"""Maximum size of a node's stderr log. Further output is discarded."""
 
 LOG_PAUSE_S: Final = 0.005
-"""Between two pieces of it: whoever writes faster has to wait."""
+"""Delay between reads from stderr, which throttles nodes that log excessively."""
 
 LAST_WORDS: Final = 200
-"""Letters of the last line of standard error that are quoted."""
+"""Maximum length of the stderr excerpt in an error message, and of a shebang line."""
 
 
 def command_of(text: str) -> list[str]:
-    """What starts a submission: a file, or a command with arguments. Files are named by their whole paths, as each node
-    runs in a folder of its own.
+    """Convert a file name or command line to an argument list.
+
+    File paths are made absolute, because each node has its own working directory.
 
     Raises:
-        Misbehaved: nothing can be started by that.
+        NodeProtocolError: The text is empty, or names a directory or a file that cannot be run.
     """
     words = [text] if Path(text).exists() else shlex.split(text)
     if not words:
@@ -54,7 +57,7 @@ def command_of(text: str) -> list[str]:
     if first.is_dir():
         raise Misbehaved(f"{first} is a folder; name the program in it")
     if not first.exists():
-        return [words[0], *rest]  # the shell's path may have it
+        return [words[0], *rest]  # The program may be on PATH.
     if os.access(first, os.X_OK):
         return [str(first.absolute()), *rest]
     with first.open("rb") as file:
@@ -68,12 +71,12 @@ def command_of(text: str) -> list[str]:
 
 
 class Program:
-    """One process.
+    """A supervised node subprocess.
 
     Args:
-        node: its name.
-        on_line: takes what it writes, line by line; may raise Misbehaved.
-        on_trouble: is told once why it misbehaves.
+        node: The node's name.
+        on_line: Called with the name and each line of stdout. It may raise `NodeProtocolError`.
+        on_error: Called with a message if the node exits, violates the protocol or exceeds a limit.
     """
 
     def __init__(self, node: str, on_line: Callable[[str, bytes], object], on_trouble: Callable[[str], object]) -> None:
@@ -85,14 +88,15 @@ class Program:
         self._last_words = b""
 
     async def start(self, command: Sequence[str], folder: Path, log: Path) -> None:
-        """Start it.
+        """Start the process.
 
         Args:
-            folder: where it runs.
-            log: file for what it writes to standard error.
+            command: The argument list.
+            directory: The working directory.
+            log: The file to which stderr is appended.
 
         Raises:
-            Misbehaved: it cannot be started.
+            NodeProtocolError: The process could not be started.
         """
         folder.mkdir(parents=True, exist_ok=True)
         try:
@@ -114,36 +118,37 @@ class Program:
         self._tasks = [asyncio.create_task(job) for job in jobs]
 
     def say(self, line: bytes) -> None:
-        """Write a line to its standard input.
+        """Write a line to the node's stdin.
 
         Raises:
-            Misbehaved: it does not read.
+            NodeProtocolError: The node has too much unread input.
         """
         assert self._process is not None
         pipe = self._process.stdin
         assert pipe is not None
         if pipe.is_closing():
-            return  # it has ended, and `_listen` says so
+            return  # The process has exited, which `_read_stdout` reports.
         unread = pipe.transport.get_write_buffer_size()
         if unread > UNREAD_BYTES_MAX:
             raise Misbehaved(f"{self.node} does not read its standard input: {unread >> 20} MB wait for it")
         pipe.write(line + b"\n")
 
     async def kill(self) -> None:
-        """End it, and all that it has started."""
+        """Kill the process and its process group."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         if self._process is not None:
             with contextlib.suppress(ProcessLookupError, PermissionError):  # macOS reports EPERM for zombies.
                 os.killpg(self._process.pid, signal.SIGKILL)
-            while self._process.returncode is None:  # its `wait` would wait for the pipes as well, which nobody reads
+            # `wait` would also wait for the pipes, which are no longer being drained.
+            while self._process.returncode is None:
                 await asyncio.sleep(0.002)
             self._process._transport.close()  # type: ignore[attr-defined]
             self._process = None
 
     async def _listen(self, process: asyncio.subprocess.Process) -> None:
-        """Hand over what it writes, until it ends."""
+        """Pass each line of stdout to the callback, and report an error when the stream ends."""
         assert process.stdout is not None
         lines = 0
         try:
@@ -154,7 +159,7 @@ class Program:
                 if line.strip():
                     self._on_line(self.node, line.rstrip())
             raise Misbehaved(await self._end_of(process))
-        except ValueError:  # what asyncio makes of a line without an end
+        except ValueError:  # `readline` raises this when a line exceeds the limit.
             self._on_trouble(
                 f"{self.node} has written a line of more than {LINE_BYTES_MAX >> 20} MB: that is no message"
             )
@@ -162,13 +167,13 @@ class Program:
             self._on_trouble(str(error))
 
     async def _end_of(self, process: asyncio.subprocess.Process) -> str:
-        """How it has ended, and its last words."""
+        """Describe how the process exited, including the last line of its stderr."""
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(process.wait(), 1)
         code = process.returncode
         if code is None:
             return f"{self.node} has closed its standard output"
-        await asyncio.wait([self._tasks[1]], timeout=1)  # it may have said why
+        await asyncio.wait([self._tasks[1]], timeout=1)  # Drain stderr, which may contain the cause.
         how = f"was killed by {signal.Signals(-code).name}" if code < 0 else f"has ended, with exit code {code}"
         lines = self._last_words.decode(errors="replace").strip().splitlines()
         return f"{self.node} {how}" + (f". Its last words: {visible(lines[-1].strip()[:LAST_WORDS])}" if lines else "")
@@ -182,7 +187,7 @@ class Program:
                 await asyncio.sleep(LOG_PAUSE_S)
 
     async def _weigh(self, process: asyncio.subprocess.Process) -> None:
-        """Stop it before it fills the memory."""
+        """Report an error if the process exceeds the memory limit."""
         with contextlib.suppress(psutil.Error):
             while True:
                 await asyncio.sleep(0.25)

@@ -1,4 +1,4 @@
-"""A trial as a film: what the nodes said to each other, and the requests that show what is wrong."""
+"""Conversion of a Maelstrom test case to a recording for the web player."""
 
 from collections.abc import Sequence
 from itertools import islice
@@ -14,24 +14,26 @@ from paxos_twisted_lab.maelstrom.network import CLIENT as CLIENT_NAME
 from paxos_twisted_lab.maelstrom.network import Sent, way_of
 
 MESSAGES_MAX: Final = 3000
-"""The last ones. More would take long to write, while other programs are on trial."""
+"""Number of most recent messages to include. Encoding more would stall the tests that run concurrently."""
 
 AROUND_MS: Final = 20
-"""Before the first request of a proof, and after its last answer."""
+"""Time to include before the first request and after the last reply."""
 
 LETTERS_MAX: Final = 160
-"""Of a message."""
+"""Maximum length of a message description."""
 
 SHORT: Final = 40
-"""The same where there is little room."""
+"""Maximum length of a request or reply label in the counterexample timeline."""
 
 
 def film_of(stage: Stage, title: str, claim: str, proof: Wrong | None) -> Film:
-    """What has happened on a stage, on which somebody was asked something. If answers contradict each other, only the
-    time in which they did.
+    """Build a recording of a test case.
 
     Args:
-        claim: what became of it, as a sentence.
+        harness: The harness, which must have recorded at least one request.
+        title: The title of the recording.
+        summary: A sentence that states the result.
+        counterexample: The violation, if any. The recording is limited to the time span of its requests.
     """
     shown = proof.calls if proof is not None else []
     calls = shown or stage.calls
@@ -104,9 +106,10 @@ def film_of(stage: Stage, title: str, claim: str, proof: Wrong | None) -> Film:
 
 
 def _events(stage: Stage, shown: Sequence[Call], numbers: dict[str, int], begin_ns: int, end_ns: int) -> list[Event]:
-    """What has been done to nodes, and the requests of the proof."""
+    """Build events for the nemesis actions and for the requests in the counterexample."""
     before = {one.node: one for one in stage.strikes if one.time_ns < begin_ns}
-    strikes = [one for one in before.values() if not one.is_return]  # it is still cut off, or dead
+    # Faults that are still active when the recording starts.
+    strikes = [one for one in before.values() if not one.is_return]
     strikes += [one for one in stage.strikes if begin_ns <= one.time_ns <= end_ns]
     found = [
         (
@@ -125,7 +128,7 @@ def _events(stage: Stage, shown: Sequence[Call], numbers: dict[str, int], begin_
 
 
 def _causes(sent: Sequence[Sent], proof: Wrong | None) -> dict[int, int]:
-    """By number of a message: the one that has brought a value of the proof to who sends it on."""
+    """Map the index of each message that forwards a counterexample value to the message that supplied the value."""
     causes = {}
     places = {id(one): number for number, one in enumerate(sent)}
     for value in proof.values if proof is not None else ():

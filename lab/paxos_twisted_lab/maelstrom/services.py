@@ -1,5 +1,4 @@
-"""The services that nodes may call, as the protocol names them: stores and a clock that never fail.
-[Maelstrom, doc/services.md]"""
+"""Maelstrom's built-in services: key-value stores and a timestamp oracle. [Maelstrom, doc/services.md]"""
 
 from collections import deque
 from collections.abc import Callable
@@ -13,26 +12,29 @@ from paxos_twisted.common.sanitize import shown
 MISSING, DIFFERENT, MALFORMED, UNSUPPORTED = 20, 22, 12, 10
 
 STATES_BEHIND: Final = 32
-"""So old may be what a sequential store tells to one who has seen nothing newer."""
+"""Maximum number of writes by which a read from the sequential store may lag."""
 
 Json = dict[str, Any]
 
 
 class Store:
-    """A key-value store. Linearizable; or sequential: then reads may be old, but nobody goes back in time."""
+    """A linearizable or sequentially consistent key-value store.
+
+    In sequential mode, reads may be stale, but each client's view only moves forward.
+    """
 
     def __init__(self, rng: Random, *, is_sequential: bool = False) -> None:
         self._rng = rng
         self._is_sequential = is_sequential
         self._now = 0
-        """Number of the last write."""
+        """Version number of the latest write."""
         self._seen: dict[str, int] = {}
-        """Client -> number of the newest write that it can know."""
+        """The latest version that each client has observed."""
         self._rows: dict[bytes, deque[tuple[int, Any]]] = {}
-        """Key -> its last values, each with the number of its write."""
+        """Recent `(version, value)` pairs for each key."""
 
     def answer(self, src: str, body: Json) -> Json:
-        """Do what is asked."""
+        """Execute a request and return the reply body."""
         kind, needed = body.get("type"), FIELDS.get(str(body.get("type")))
         if needed is None:
             return _error(UNSUPPORTED, f"there is no {shown(kind)} here, only {', '.join(FIELDS)}")
@@ -48,7 +50,7 @@ class Store:
             values = [value for number, value in row if number <= self._seen.get(src, self._now)]
             return {"type": "read_ok", "value": values[-1]} if values else _error(MISSING, "key does not exist")
         if self._is_sequential:
-            self._seen[src] = self._now  # whoever writes sees the newest state
+            self._seen[src] = self._now  # Writes always operate on the latest state.
         if kind == "cas" and not (not row and body.get("create_if_not_exists")):
             if not row:
                 return _error(MISSING, "key does not exist")
@@ -62,23 +64,23 @@ class Store:
 
 
 FIELDS: Final = {"read": ("key",), "write": ("key", "value"), "cas": ("key", "from", "to")}
-"""What each request needs."""
+"""Required fields by request type."""
 
 
 class Clock:
-    """Numbers that grow."""
+    """A source of strictly increasing timestamps."""
 
     def __init__(self) -> None:
         self._next = 0
 
     def answer(self, _src: str, _body: Json) -> Json:
-        """The next one."""
+        """Return a reply with the next timestamp."""
         self._next += 1
         return {"type": "ts_ok", "ts": self._next - 1}
 
 
 def services(rng: Random) -> dict[str, Callable[[str, Json], Json]]:
-    """All of them, new. What the last-write-wins store may do wrong it does not: it is a linearizable one."""
+    """Create the request handlers by service name. `lww-kv` is linearizable, which is stronger than required."""
     return {
         "lin-kv": Store(rng).answer,
         "seq-kv": Store(rng, is_sequential=True).answer,

@@ -1,5 +1,4 @@
-"""What is asked of nodes, and what they may answer: the workloads of Maelstrom but the store, which `lin_kv` has.
-[Maelstrom, doc/workloads.md]"""
+"""Generators and checkers for the Maelstrom workloads other than `lin-kv`. [Maelstrom, doc/workloads.md]"""
 
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
@@ -12,68 +11,68 @@ from paxos_twisted.common.sanitize import shown
 from paxos_twisted_lab.maelstrom.history import Call, Json, Wrong
 
 VALUES_FROM: Final = 10_001
-"""Values are larger than most other numbers that programs send, so that their way can be followed."""
+"""The first generated value. It is large so that values stand out from other numbers when messages are traced."""
 
 MISSING_SHOWN: Final = 3
 
 
 class Workload(ABC):
-    """One for each trial: it remembers what it has asked."""
+    """A stateful request generator and history checker for one test case."""
 
     name: ClassVar[str]
     about: ClassVar[str]
-    """What nodes must be, as the end of a sentence."""
+    """The required node behavior, as a verb phrase."""
     answers: ClassVar[Mapping[str, str]]
-    """Each kind of request, and the field that its answer must have; "" for none."""
+    """The field that a reply must contain, or "" for none, by request type."""
     trials: ClassVar[Sequence[str]]
-    """See `paxos_twisted_lab.maelstrom.cases`."""
+    """The nemeses to run by default. See `paxos_twisted_lab.maelstrom.cases`."""
     has_topology: ClassVar[bool] = False
-    """Nodes are told their neighbours before it begins."""
+    """Whether nodes receive a `topology` message at startup."""
     is_read_last: ClassVar[bool] = False
-    """In the end each node is read until it is as it should be."""
+    """Whether the test ends by reading every node until they converge."""
 
     def __init__(self, rng: Random) -> None:
         self.rng = rng
 
     @abstractmethod
     def draw(self) -> Json:
-        """The next request."""
+        """Return the body of the next request."""
 
-    def on_answer(self, call: Call) -> None:  # noqa: B027 - most have nothing to learn
-        """Learn what to ask next."""
+    def on_answer(self, call: Call) -> None:  # noqa: B027 - optional hook
+        """Update the generator's state after a request completes or times out."""
 
-    def look_back(self) -> None:  # noqa: B027 - most have nothing to look for
-        """A fault is over: ask next for all that may have been lost."""
+    def look_back(self) -> None:  # noqa: B027 - optional hook
+        """Queue reads that would reveal data lost during the fault that just ended."""
 
     @property
     def is_looking_back(self) -> bool:
-        """Some of that was not answered yet."""
+        """Whether any audit reads are still queued."""
         return False
 
     @abstractmethod
     def judge(self, calls: Sequence[Call]) -> None:
-        """Look at everything that was answered so far. No request is under way.
+        """Check the history so far. The harness calls this with no requests in flight.
 
         Raises:
-            Wrong: it cannot be right.
-            Undecided: it may be or not.
+            InvalidHistoryError: The history is invalid.
+            InconclusiveError: The checker could not reach a verdict.
         """
 
-    def judge_last(self, calls: Sequence[Call], last: Sequence[Call]) -> None:  # noqa: B027 - see `is_read_last`
-        """Look at the last reads, one of each node that lives.
+    def judge_last(self, calls: Sequence[Call], last: Sequence[Call]) -> None:  # noqa: B027 - optional hook
+        """Check the final read from each live node.
 
         Raises:
-            Wrong: a node is not as it should be; maybe not yet.
+            InvalidHistoryError: A node has not converged to the expected state. The harness may retry.
         """
 
     @staticmethod
     def as_history(calls: Sequence[Call]) -> bytes:
-        """All requests, a line for each."""
+        """Encode the calls as JSON Lines."""
         return b"".join(msgspec.json.encode(call) + b"\n" for call in calls)
 
 
 class Echo(Workload):
-    """Nodes say what they are told."""
+    """A workload in which nodes return the payload of each request."""
 
     name = "echo"
     about = "answer with what they are told"
@@ -81,18 +80,18 @@ class Echo(Workload):
     trials = ("calm",)
 
     def draw(self) -> Json:
-        """Something else each time."""
+        """Return an echo request with a random payload."""
         return {"type": "echo", "echo": f"Please echo {self.rng.randrange(10**6)}"}
 
     def judge(self, calls: Sequence[Call]) -> None:
-        """Each answer is the question."""
+        """Check that each reply matches its request."""
         for call in calls:
             if call.reply is not None and call.is_done and call.reply["echo"] != call.body["echo"]:
                 raise Wrong(f"{call.node} echoes something else", [call])
 
 
 class UniqueIds(Workload):
-    """Nodes make names."""
+    """A workload in which nodes generate globally unique IDs."""
 
     name = "unique-ids"
     about = "give out names that nobody else has got"
@@ -100,11 +99,10 @@ class UniqueIds(Workload):
     trials = ("calm", "cut")
 
     def draw(self) -> Json:
-        """Always the same."""
         return {"type": "generate"}
 
     def judge(self, calls: Sequence[Call]) -> None:
-        """No two are equal."""
+        """Check that no ID was generated twice."""
         known: dict[bytes, Call] = {}
         for call in calls:
             if call.reply is not None and call.is_done:
@@ -115,7 +113,7 @@ class UniqueIds(Workload):
 
 
 class Broadcast(Workload):
-    """What one node is told, all come to know."""
+    """A workload in which every value sent to one node must eventually reach all nodes."""
 
     name = "broadcast"
     about = "tell each other what they are told"
@@ -131,14 +129,14 @@ class Broadcast(Workload):
         self._judged = 0
 
     def draw(self) -> Json:
-        """A new number; or what there is, which is much: so that is rare."""
+        """Return a request that adds a new value or, rarely because the reply is large, a read."""
         if self.rng.random() < 0.05:
             return {"type": "read"}
         self._next += 1
         return {"type": self.add, self.field: self._next - 1}
 
     def judge(self, calls: Sequence[Call]) -> None:
-        """Nobody knows what was never said. Each read is looked at once, and its values are forgotten."""
+        """Check that new reads contain only values that were sent, then discard their values to save memory."""
         said = {call.body[self.field] for call in calls if call.kind == self.add}
         new, self._judged = calls[self._judged :], len(calls)
         for call in new:
@@ -149,7 +147,7 @@ class Broadcast(Workload):
                 call.reply = {**call.reply, self.answer: f"{len(values):,} values"}
 
     def judge_last(self, calls: Sequence[Call], last: Sequence[Call]) -> None:
-        """Everybody knows what was confirmed."""
+        """Check that every node has every acknowledged value."""
         told = {call.body[self.field]: call for call in calls if call.kind == self.add and call.is_done}
         for read in last:
             if lacking := sorted(told.keys() - {value for value in self._values(read) if type(value) is int}):
@@ -166,7 +164,7 @@ class Broadcast(Workload):
 
 
 class GrowOnlySet(Broadcast):
-    """The same in other words."""
+    """A grow-only set, which is the broadcast workload with different message names."""
 
     name = "g-set"
     about = "share a set that grows"
@@ -176,7 +174,7 @@ class GrowOnlySet(Broadcast):
 
 
 class GrowOnlyCounter(Workload):
-    """Nodes count together."""
+    """A workload for an eventually consistent, grow-only counter."""
 
     name = "g-counter"
     about = "count together"
@@ -186,19 +184,19 @@ class GrowOnlyCounter(Workload):
     least = 0
 
     def draw(self) -> Json:
-        """Mostly something to add."""
+        """Return an add (70%) or a read (30%)."""
         if self.rng.random() < 0.3:
             return {"type": "read"}
         return {"type": "add", "delta": self.rng.randint(self.least, 5)}
 
     def judge(self, calls: Sequence[Call]) -> None:
-        """A read may be old; but it is a number."""
+        """Check that reads return integers. Stale values are allowed."""
         for call in calls:
             if call.kind == "read" and call.reply is not None and call.is_done and type(call.reply["value"]) is not int:
                 raise Wrong(f"{call.node} answers a read with {shown(call.reply['value'])}, which is no number", [call])
 
     def judge_last(self, calls: Sequence[Call], last: Sequence[Call]) -> None:
-        """Everything that was confirmed is counted once, and nothing else but what nobody knows of."""
+        """Check that each final value is the sum of all acknowledged adds and some subset of indeterminate adds."""
         adds = [call for call in calls if call.kind == "add"]
         total = sum(call.body["delta"] for call in adds if call.is_done)
         sums = {total}
@@ -217,7 +215,7 @@ class GrowOnlyCounter(Workload):
 
 
 class Counter(GrowOnlyCounter):
-    """It goes down as well."""
+    """A counter workload that also includes decrements."""
 
     name = "pn-counter"
     about = "count together, up and down"

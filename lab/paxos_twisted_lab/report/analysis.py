@@ -1,7 +1,4 @@
-"""Times on one clock: answers, faults, who followed whom, and the anatomy of each wait.
-
-A play has noted them, by the clock of its world.
-"""
+"""Derivation of failover breakdowns and plot data from an experiment's observations."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -17,38 +14,38 @@ NS = 1_000_000_000
 MS = 1_000_000
 
 SETTLED_S = 30.0
-"""Waits that end later than this after a fault are not its effect any more."""
+"""Time after the last fault beyond which new outages are not attributed to it."""
 
 DISTURBING_NS = 10 * MS
-"""A shorter wait is an ordinary request; a fault that causes no longer one has no anatomy."""
+"""Minimum outage to break down. Shorter gaps are normal request latency."""
 
 
 @dataclass
 class Record:
-    """What clients, nodes and faults tell, all by one clock."""
+    """The client timelines, node events and faults of an experiment, all on the backend's clock."""
 
     nodes: Sequence[int]
     addresses: Mapping[str, int]
-    """Whose address is whose."""
+    """Node IDs by address."""
     calls: Sequence[Calls] = ()
-    """Of each client."""
+    """One timeline per client."""
     events: tuple[Event, ...] = ()
     blows: list[Blow] = field(default_factory=list)
     is_leaderless: bool = False
     uncertainty_ns: int = 0
-    """By how much nodes' clocks may differ from the clients', after correction."""
+    """Maximum error of node clocks relative to the clients' clock, after offset correction."""
 
     def add_events(self, events: Sequence[Event]) -> None:
-        """What nodes remember now: some of it is known already, some they will have forgotten."""
+        """Merge newly fetched events, which may overlap with those already recorded."""
         self.events = merged(self.events, events)
 
     def forget(self) -> None:
-        """Keep nothing of what has happened."""
+        """Discard all events and faults."""
         self.events, self.blows = (), []
 
 
 def depict(record: Record, found: Scenario) -> None:
-    """Fill in what a scenario's plots and anatomies are made from."""
+    """Populate the scenario's breakdowns and plot data."""
     blows, evidence = record.blows, Evidence()
     found.evidence, found.anatomies, found.anatomies_of_clients = evidence, [], []
     faults = [model.Fault(blow.begun_ns, blow.done_ns, frozenset(map(int, blow.fault.nodes))) for blow in blows]
@@ -85,11 +82,11 @@ def dissect(
     uncertainty_ns: int,
     addresses: Mapping[str, int],
 ) -> None:
-    """The anatomy of each client's longest wait after each fault."""
+    """Add a breakdown of each client's longest outage after each fault to `scenario`."""
     for index, fault in enumerate(faults):
         until_ns = faults[index + 1].begun_ns if index + 1 < len(faults) else fault.done_ns + round(SETTLED_S * NS)
         wins = [event.time_ns for event in events if event.event == "leader" and event.peer == event.node]
-        # What begins after somebody has taken over is not the effect of the fault, however slow the machine is then.
+        # An outage that starts after a new leader has taken over is not caused by the fault.
         until_ns = min([until_ns, *(win_ns for win_ns in wins if win_ns > fault.begun_ns)])
         of_fault: list[tuple[Anatomy, int]] = []
         for call in calls:
@@ -113,7 +110,7 @@ def dissect(
 
 
 def answers_of(calls: Sequence[Calls], zero_ns: int) -> list[Answer]:
-    """The answers of all clients, in the order of time."""
+    """Return the replies of all clients in time order, with times relative to `origin_ns`."""
     found = [
         Answer((at_ns - zero_ns) / NS, rtt_ns / MS, call.client) for call in calls for at_ns, rtt_ns in call.answers
     ]
@@ -127,7 +124,7 @@ def lanes_of(
     stop_s: float,
     zero_ns: int,
 ) -> dict[str, list[Span]]:
-    """Whom each node followed, by its own word. What is not known is left out."""
+    """Build a lane for each node that shows its reported leader over time, omitting periods without data."""
     lanes: dict[str, list[Span]] = {}
     for node in nodes:
         spans: list[Span] = []
@@ -152,12 +149,12 @@ def lanes_of(
 
 
 def lanes_of_equals(nodes: Sequence[int], start_s: float, stop_s: float) -> dict[str, list[Span]]:
-    """The same where nobody leads: each node follows itself."""
+    """Build lanes for a leaderless engine, in which each node is shown as its own leader."""
     return {str(node): [Span(start_s, stop_s, node)] for node in nodes}
 
 
 def cover(lane: list[Span], start_s: float, stop_s: float, what: int) -> list[Span]:
-    """A lane in which [start, stop) is `what`."""
+    """Return a copy of `lane` with the interval `[start_s, stop_s)` set to `state`."""
     found = []
     for span in lane:
         if span.start_s < start_s:
@@ -178,7 +175,7 @@ _STILL = {"kill": DOWN, "stop": DOWN, "power": DOWN, "freeze": FROZEN}
 
 
 def _overlay(evidence: Evidence, blow: Blow, events: Sequence[Event], zero_ns: int) -> None:
-    """A dead process does not say that it is dead, and a frozen one not that it does not move."""
+    """Mark the periods in which nodes were down or paused, which their own events cannot show."""
     what = _STILL.get(blow.fault.kind)
     if what is None:
         return

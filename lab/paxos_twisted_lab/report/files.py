@@ -1,4 +1,4 @@
-"""A report as files: index.html, report.json and report.md."""
+"""Output of a report as `index.html`, `report.json` and `report.md`."""
 
 import json
 from pathlib import Path
@@ -9,7 +9,7 @@ from paxos_twisted_lab.report.model import Run
 
 
 def write(run: Run, folder: Path) -> None:
-    """The three forms of a report, and its films."""
+    """Write the report in all three formats, together with its recordings."""
     folder.mkdir(parents=True, exist_ok=True)
     for one in run.scenarios:
         if one.film:

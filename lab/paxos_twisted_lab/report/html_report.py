@@ -1,4 +1,4 @@
-"""index.html: one file that opens from disk, needs no network, and reads well on paper."""
+"""Rendering of a report as a self-contained, printable HTML page."""
 
 from collections.abc import Iterable, Sequence
 from pathlib import Path
@@ -14,7 +14,7 @@ STYLE: Final = (Path(__file__).parent / "html_report.css").read_text("utf-8")
 TONES: Final = {OK: "good", VIOLATION: "bad", UNKNOWN: "odd", MISSED: "late", SKIPPED: "none"}
 
 OTHERS_NAMED: Final = 6
-"""Clients whose waits are listed one by one."""
+"""Maximum number of clients whose outages are listed individually."""
 
 NO_PLOTS: Final = (
     "There are no plots: matplotlib is not installed here (<code>pip install '.[report]'</code> in the repository)."
@@ -22,7 +22,7 @@ NO_PLOTS: Final = (
 
 
 def page(run: Run) -> str:
-    """The whole page."""
+    """Render the complete HTML document."""
     has_plots = _plots() is not None
     body = [
         _head(run),
@@ -41,7 +41,7 @@ def page(run: Run) -> str:
 
 
 def _plots() -> Any:
-    """The module that draws, or None."""
+    """Import the plotting module, or return None if matplotlib is not installed."""
     try:
         from paxos_twisted_lab.report import plots  # noqa: PLC0415 - an optional extra
     except ImportError:
@@ -93,7 +93,7 @@ def _summary_row(one: Scenario, is_leaderless: bool) -> str:
 
 
 def _bar(anatomy: Anatomy) -> str:
-    """The wait as a strip; what is only waiting for a timer is hatched."""
+    """Render an outage as a stacked bar, with hatching for time spent waiting for timers."""
     pieces = "".join(
         f'<i class="{part.phase}{" timer" if part.timer else ""}" style="flex-grow:{part.ms:.4f}" '
         f'title="{on_page(NAMES[part.phase])}: {part.ms:.1f} ms – {on_page(part.text)}"></i>'
@@ -200,7 +200,7 @@ def _parts_table(anatomy: Anatomy, others: Sequence[Anatomy]) -> str:
     total = f"<tr class=total><td>together</td><td></td><td></td><td class=n>{anatomy.gap_ms:,.1f}</td><td></td></tr>"
     text = f"{moved} in round {anatomy.rnd} after {tries}. {answer}"
     if anatomy.rnd is None:
-        text = answer  # nobody leads, and nobody was elected
+        text = answer  # Leaderless engines have no election.
     if anatomy.uncertainty_ms >= 0.1:
         text += f" Times of different machines are known to ± {anatomy.uncertainty_ms:.1f} ms."
     if len(others) > OTHERS_NAMED:
@@ -213,7 +213,7 @@ def _parts_table(anatomy: Anatomy, others: Sequence[Anatomy]) -> str:
 
 
 def _phase_table(anatomies: Sequence[Anatomy]) -> str:
-    """Medians over many failovers."""
+    """Render the minimum, median and maximum duration of each phase across failovers."""
     head = "".join(f'<th class=n><i class="dot {phase}"></i>{NAMES[phase]}</th>' for phase in PHASES)
     rows = []
     for name, rank in (("smallest", 0.0), ("median", 0.5), ("largest", 1.0)):
@@ -274,7 +274,7 @@ def _facts(run: Run) -> str:
 
 
 def _meanings(run: Run) -> Iterable[tuple[str, str]]:
-    """The phases that a wait may have, and what each is."""
+    """Return `(phase, description)` for each phase that can occur with the report's engine."""
     if run.is_leaderless:
         return (
             ("fill", "what the request depends on is decided, or recovered from a lost replica"),

@@ -1,4 +1,4 @@
-"""report.md: the report for people who read text."""
+"""Rendering of a report as Markdown."""
 
 from paxos_twisted.admin.consistency_check import MARKS
 from paxos_twisted.checker.failover.breakdown import NAMES, PHASES, Anatomy
@@ -7,7 +7,7 @@ from paxos_twisted_lab.report.model import WORDS, Run, Scenario
 
 
 def markdown(run: Run) -> str:
-    """The whole report."""
+    """Render the complete Markdown document."""
     lines = [f"# {run.title}", "", f"**{WORDS[run.verdict]}**", ""]
     lines += ["| scenario | verdict | longest wait | of it timeouts |" + " leader changes |" * (not run.is_leaderless)]
     lines += ["| --- | --- | --- | --- |" + " --- |" * (not run.is_leaderless)]
@@ -53,7 +53,7 @@ def _scenario(one: Scenario) -> list[str]:
 
 
 def _phases(anatomies: list[Anatomy]) -> list[str]:
-    """Where the time went, a column for each phase."""
+    """Render a table with one row per failover and one column per phase."""
     lines = ["| wait | " + " | ".join(NAMES[phase] for phase in PHASES) + " | rest | of it timeouts |"]
     lines += ["| --- |" + " --- |" * (len(PHASES) + 2)]
     for anatomy in anatomies:

@@ -1,4 +1,4 @@
-"""What a report says."""
+"""The data model of experiment reports."""
 
 import statistics
 from collections.abc import Mapping
@@ -31,7 +31,7 @@ COLOURS = {
     breakdown.RECONNECT: "#5c8fd6",
     breakdown.FIRST_COMMIT: "#2b5c8a",
 }
-"""Of the phases, everywhere in the report; told apart also without red and green, and in print."""
+"""Phase colors, chosen to be distinguishable in print and with red-green color blindness."""
 
 DOWN, FROZEN = -2, -3
 """Instead of a leader in a lane: the node's process is not there, or does not move."""
@@ -39,37 +39,37 @@ DOWN, FROZEN = -2, -3
 
 @dataclass
 class Strike:
-    """One fault, and what clients felt of it."""
+    """An injected fault and its effect on clients."""
 
     name: str
-    """In the words of the catalogue."""
+    """The fault's name in the catalog."""
     at: str
-    """When it came, as node logs write it."""
+    """UTC time of the injection, formatted as in node logs."""
     blow: Blow
     led: tuple[int, int]
-    """Who led before, and in which round."""
+    """The leader and its round before the fault."""
     is_served: bool = False
-    """Clients were served again before it was mended."""
+    """Whether clients were confirmed to be served before the fault was healed."""
     gap_ms: float = 0.0
-    """The longest time that a client waited for an answer because of it."""
+    """The longest client outage that the fault caused."""
     repair_gap_ms: float = 0.0
-    """The same while it was mended; 0 when clients were not served before that anyway."""
+    """The longest client outage during healing, or 0 if `is_served` is False."""
     leader_changed: bool = False
 
 
 @dataclass
 class Answer:
-    """One answer of one client."""
+    """The arrival time and latency of one reply."""
 
     at_s: float
-    """When it came, on the scenario's clock."""
+    """Arrival time relative to the origin of the plot."""
     rtt_ms: float
     client: str
 
 
 @dataclass
 class Mark:
-    """A moment that plots show."""
+    """A labeled instant in a plot."""
 
     at_s: float
     text: str
@@ -77,101 +77,101 @@ class Mark:
 
 @dataclass
 class Span:
-    """A piece of a node's lane."""
+    """An interval during which a node's view of the leader did not change."""
 
     start_s: float
     stop_s: float
     leader: int
-    """Whom the node followed; -1: nobody; DOWN, FROZEN."""
+    """The leader's ID, -1 if the node knew of no leader, or `DOWN` or `PAUSED`."""
 
 
 @dataclass
 class Evidence:
-    """What plots are made from. Second 0 is the first fault, or the beginning of the load."""
+    """Input for the plots. Time 0 is the first fault or, without faults, the start of the load."""
 
     answers: list[Answer] = field(default_factory=list)
     marks: list[Mark] = field(default_factory=list)
     lanes: dict[str, list[Span]] = field(default_factory=dict)
     begins_s: list[float] = field(default_factory=list)
-    """When the wait of each of the scenario's anatomies began."""
+    """Start time of the outage for each of the scenario's breakdowns."""
 
 
 @dataclass
 class Scenario:
-    """What one scenario has shown."""
+    """The results of one scenario."""
 
     name: str
     title: str
     verdict: Verdict = OK
     checks: list[Check] = field(default_factory=list)
     clients: list[dict[str, Any]] = field(default_factory=list)
-    """The lab's table, a row for each client."""
+    """Latency statistics: one row per client, followed by the total."""
     gap_ms: float | None = None
     timeout_share: float | None = None
     leader_changes: int | None = None
     anatomies: list[Anatomy] = field(default_factory=list)
-    """Of the client that waited longest, for each fault."""
+    """The breakdown of the longest client outage for each failover."""
     anatomies_of_clients: list[list[Anatomy]] = field(default_factory=list)
-    """Of all clients, for each fault."""
+    """The breakdowns of all affected clients for each failover."""
     why_no_anatomy: str = ""
     events: list[dict[str, Any]] = field(default_factory=list)
-    """What a story wants to be known of its course."""
+    """Custom events that the experiment script recorded."""
     compared: str = ""
-    """Clients at once beside a client alone, when the run has both."""
+    """A latency comparison with the single-client scenario, or "" if there is none."""
     raw: dict[str, str] = field(default_factory=dict)
-    """Files beside the report, by what they are."""
+    """Paths of related files, by description."""
     about: dict[str, Any] = field(default_factory=dict)
     strikes: list[Strike] = field(default_factory=list)
-    """What was done to the nodes, one after the other."""
+    """The injected faults, in order."""
     counts: dict[str, int] = field(default_factory=dict)
-    """How many requests were answered, refused …"""
+    """Counts of requests by outcome, and of checked operations and windows."""
     reconnects: dict[str, int] = field(default_factory=dict)
-    """Why clients left a node, and how often."""
+    """Number of client reconnections by cause."""
     film: str = ""
-    """A page that plays what happened around the longest wait, or before a property was violated; "": there is none."""
+    """An HTML recording of the longest outage or of the events before a violation, or "" if there is none."""
     seconds: float | None = None
     evidence: Evidence = field(default_factory=Evidence)
 
     @property
     def film_name(self) -> str:
-        """The file of its film, beside the report; "": there is none."""
+        """The file name of the recording in the report directory, or "" if there is none."""
         return f"{self.name.replace(' ', '-')}-film.html" if self.film else ""
 
     @property
     def median_ms(self) -> float:
-        """Of the waits that faults have caused."""
+        """The median outage across all faults."""
         return statistics.median_low(strike.gap_ms for strike in self.strikes) if self.strikes else 0.0
 
     @property
     def worst_ms(self) -> float:
-        """The longest of them."""
+        """The longest outage across all faults."""
         return max((strike.gap_ms for strike in self.strikes), default=0.0)
 
 
 @dataclass
 class Run:
-    """Everything that belongs into one report."""
+    """The results of one or more scenarios, and the environment in which they ran."""
 
     name: str
     title: str
     scenarios: list[Scenario]
     facts: dict[str, str] = field(default_factory=dict)
-    """Versions, machines, settings."""
+    """Version and host information."""
     settings: str = ""
-    """The cluster's configuration."""
+    """The contents of the cluster's configuration file."""
 
     @property
     def verdict(self) -> Verdict:
-        """Of all scenarios together."""
+        """The worst verdict of any scenario, or `UNKNOWN` if there are none."""
         return worst_of(one.verdict for one in self.scenarios) if self.scenarios else UNKNOWN
 
     @property
     def is_leaderless(self) -> bool:
-        """Whether the engine has no leader that could change."""
+        """Whether the cluster ran a leaderless engine."""
         return self.facts.get("engine") in LEADERLESS
 
     def as_json(self) -> dict[str, Any]:
-        """Without the points of plots: they stand in the histories."""
+        """Return the report as a JSON-serializable dict, without per-request data."""
         scenarios = []
         for one in self.scenarios:
             hidden = ("checks", "strikes", "evidence", "anatomies", "anatomies_of_clients", "film")
@@ -189,7 +189,7 @@ class Run:
 
 
 def anatomy_json(anatomy: Anatomy) -> dict[str, Any]:
-    """An anatomy with its sums."""
+    """Return a breakdown and its derived totals as a JSON-serializable dict."""
     return {
         **asdict(anatomy),
         "phases_ms": {phase: round(ms, 3) for phase, ms in anatomy.phases_ms.items()},

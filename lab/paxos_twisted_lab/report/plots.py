@@ -1,4 +1,4 @@
-"""Pictures of a scenario, as SVG that stands inside a page. They need matplotlib, the extra `report`."""
+"""Inline SVG plots for HTML reports. This module requires matplotlib (the `report` extra)."""
 
 import io
 from collections.abc import Iterator, Sequence
@@ -20,19 +20,19 @@ LINE: Final = "#e4e7eb"
 FAULT: Final = "#d64545"
 
 POINTS_MAX: Final = 700
-"""Dots of one plot: more cannot be told apart, and make the page heavy."""
+"""Approximate limit on points per plot. More would be indistinguishable and would bloat the page."""
 
 STEMS_MAX: Final = 120
-"""Waits that are drawn as lines; more are a thicket."""
+"""Maximum number of replies for which latency lines are drawn."""
 
 WIDTH_IN: Final = 9.2
-"""As wide as the page's column, so that the text in pictures has the size of the text around them."""
+"""Figure width in inches. It matches the page column, so plot text is the same size as body text."""
 
 STYLE: Final = {
     "font.family": "sans-serif",
     "font.sans-serif": ["Inter", "Helvetica Neue", "Arial", "DejaVu Sans"],
     "font.size": 8.5,
-    "svg.fonttype": "none",  # text stays text: it is small, can be searched, and uses the page's font
+    "svg.fonttype": "none",  # Keep text as text, which is compact, searchable and uses the page's font.
     "svg.hashsalt": "paxos-twisted",
     "axes.edgecolor": LINE,
     "axes.labelcolor": SOFT,
@@ -54,7 +54,7 @@ STYLE: Final = {
 
 
 def overview(found: Scenario) -> str:
-    """Every answer of the run: when it came, and how long its client had waited."""
+    """Plot request latency over the whole run."""
     evidence = found.evidence
     with _figure(2.2) as (figure, svg):
         axes = figure.add_subplot()
@@ -67,7 +67,7 @@ def overview(found: Scenario) -> str:
 
 
 def close_up(found: Scenario, index: int) -> str:
-    """One failover: answers, what the wait consisted of, and whom each node followed, on one axis of time."""
+    """Plot the replies, phases and leadership lanes of one failover on a shared time axis."""
     anatomy, evidence = found.anatomies[index], found.evidence
     begin_s = evidence.begins_s[index]
     before_s = max(0.15 * anatomy.gap_ms, 8.0) / 1000
@@ -112,7 +112,7 @@ def close_up(found: Scenario, index: int) -> str:
 
 
 def many(anatomies: Sequence[Anatomy]) -> str:
-    """A bar for each failover: how long clients waited, and what for."""
+    """Plot each failover as a bar that is split into phases."""
     with _figure(0.24 * len(anatomies) + 0.9) as (figure, svg):
         axes = figure.add_subplot()
         for row, anatomy in enumerate(anatomies):
@@ -132,7 +132,7 @@ def many(anatomies: Sequence[Anatomy]) -> str:
 
 
 def timeline(found: Scenario) -> str:
-    """Whom each node followed during the whole run."""
+    """Plot each node's view of the leader over the whole run."""
     evidence = found.evidence
     lanes = {node: spans for node, spans in evidence.lanes.items() if spans}
     with _figure(0.34 * len(lanes) + 0.55) as (figure, svg):
@@ -151,7 +151,7 @@ def timeline(found: Scenario) -> str:
 
 
 def thinned(answers: Sequence[Answer], limit: int = POINTS_MAX) -> list[Answer]:
-    """The answers that can be seen: the slowest and the fastest of each moment, and enough of the others."""
+    """Reduce the replies to about `limit`, keeping the fastest, median and two slowest of each bin."""
     if len(answers) <= limit:
         return list(answers)
     per_bin = 4
@@ -166,7 +166,7 @@ def thinned(answers: Sequence[Answer], limit: int = POINTS_MAX) -> list[Answer]:
 
 @contextmanager
 def _figure(height_in: float) -> Iterator[tuple[Figure, list[str]]]:
-    """A figure in our style. Its SVG stands in the list afterwards."""
+    """Yield a styled figure, and a list to which the rendered SVG is appended on exit."""
     svg: list[str] = []
     with mpl.rc_context(STYLE):
         figure = Figure(figsize=(WIDTH_IN, height_in), layout="constrained")
@@ -183,7 +183,7 @@ def _answers(axes: Any, answers: Sequence[Answer], stems: bool = False) -> None:
     for index, client in enumerate(clients):
         shown = [answer for answer in visible if answer.client == client]
         colour = CLIENTS[index % len(CLIENTS)]
-        if stems and len(answers) <= STEMS_MAX:  # the line is the time for which the client had waited
+        if stems and len(answers) <= STEMS_MAX:  # Each line extends from the request to its reply.
             for answer in shown:
                 axes.plot(
                     [answer.at_s - answer.rtt_ms, answer.at_s], [answer.rtt_ms] * 2, color=colour, lw=0.9, alpha=0.5
@@ -212,7 +212,8 @@ def _log_ms(axes: Any, answers: Sequence[Answer]) -> None:
     if answers:
         top = max(answer.rtt_ms for answer in answers)
         bottom = min(answer.rtt_ms for answer in answers)
-        axes.set_ylim(bottom / 1.6, top * (top / bottom) ** 0.3)  # room for words above the slowest
+        # Leave space for labels above the highest point.
+        axes.set_ylim(bottom / 1.6, top * (top / bottom) ** 0.3)
 
 
 def _marks(axes: Any, evidence: Evidence) -> None:

@@ -1,4 +1,4 @@
-"""The report on a terminal: step by step while a story is played, and at its end."""
+"""Terminal output for experiments: progress while they run, and a final summary."""
 
 import contextlib
 import statistics
@@ -29,20 +29,20 @@ from paxos_twisted_lab.report.timeline import BLOCKS, Timeline, bars, first_answ
 
 WIDTH: Final = 100
 ROWS: Final = 3
-"""Height of the bars."""
+"""Height of the throughput chart, in rows."""
 
 BARS_MAX: Final = 60
-"""Of a row with one bar for each fault."""
+"""Maximum number of faults in the outage sparkline."""
 
 LINES_SHOWN: Final = 25
-"""Of a violation; all of them are in the report."""
+"""Maximum number of lines to print per check. The report files contain the full text."""
 
 LINE_EVERY_S: Final = 15.0
-"""Where nothing may move, a line this often."""
+"""Interval between progress lines when the output is not a terminal."""
 
 
 class Screen(Show):
-    """Every step for people. What moves is drawn on stderr, so stdout holds the story only."""
+    """A reporter that prints every step. Spinners use a separate console, so that stdout stays clean."""
 
     is_detailed = True
 
@@ -50,33 +50,32 @@ class Screen(Show):
         self._out = out
         self._moving = moving
         self._strikes = 0
-        """Told already."""
+        """Number of faults that have already been reported."""
 
     def opened(self, title: str, text: str) -> None:
-        """The title."""
+        """Print the opening banner."""
         said = Text.assemble(("Paxos-Twisted", "bold"), f"  {title}\n", (text, "dim"))
         self._out.print(Panel(said, box=box.ROUNDED, border_style="cyan", padding=(0, 2), expand=True))
 
     def doing(self, what: str) -> contextlib.AbstractContextManager[object]:
-        """A spinner."""
+        """Show a spinner during the step, if the output is a terminal."""
         if not self._moving.is_terminal:
             return contextlib.nullcontext()
         return self._moving.status(Text(what), spinner="dots", spinner_style="cyan")
 
     def done(self, what: str, seen: str = "") -> None:
-        """A check mark."""
+        """Print the step with a check mark."""
         self._out.print(Text.assemble(("✓ ", "bold green"), (what, "bold"), ("  " + seen, "dim") if seen else ""))
 
     def said(self, text: str) -> None:
-        """As it is."""
         self._out.print(Text(f"  {text}"), soft_wrap=True)
 
     def nodes(self, name: str, statuses: Statuses) -> None:
-        """The nodes' table."""
+        """Print the node table."""
         self._out.print(Padding(cluster_screen(name, statuses), (0, 0, 0, 2)))
 
     def proved(self, title: str, play: Play, checks: Sequence[Check]) -> None:
-        """What came of the faults since the last time, and the verdicts."""
+        """Print the impact of the faults since the last call, followed by the check results."""
         scene = play.finish().scenarios[0]
         told, self._strikes = scene.strikes[self._strikes :], len(scene.strikes)
         if told and play.record.calls:
@@ -91,7 +90,7 @@ class Screen(Show):
 
 
 class Progress(Show):
-    """A long story: a live screen on a terminal, else a line now and then. On stderr."""
+    """A reporter for long runs, with a live progress bar on a terminal and periodic lines otherwise."""
 
     def __init__(self, console: Console, rounds: int | None) -> None:
         self._console = console
@@ -108,7 +107,7 @@ class Progress(Show):
         self._live.stop()
 
     def progress(self, play: Play) -> None:
-        """One more fault was mended."""
+        """Update the progress display."""
         scene, load = play.scene, play.load
         done = len(scene.strikes)
         of = "" if self._rounds is None else f"/{self._rounds:,}"
@@ -123,8 +122,13 @@ class Progress(Show):
 
 
 def ending(scene: Scenario, *, is_brief: bool = False, is_interrupted: bool = False) -> Group:
-    """The last word. `is_brief`: all but the verdict was shown already. What came after the last proof of a story that
-    was interrupted was not checked."""
+    """Render the final summary of a scenario.
+
+    Args:
+        scenario: The results.
+        is_brief: Omit the tables, because they have already been printed.
+        is_interrupted: Report an interruption instead of a verdict, because the end of the history is unchecked.
+    """
     parts: list[RenderableType] = []
     if not is_brief:
         if scene.strikes:
@@ -154,7 +158,7 @@ def clients_table(scene: Scenario) -> Group:
 
 
 def strike_screen(play: Play, strike: Strike) -> Group:
-    """Answers around a fault as bars, and what the nodes did to find a new leader."""
+    """Render the throughput around a fault and the events of the resulting election."""
     record, begun_ns = play.record, strike.blow.begun_ns
     answers_ns = sorted(at_ns for call in record.calls for at_ns, _ in call.answers)
     later = [event for event in record.events if event.time_ns > begun_ns]
@@ -181,7 +185,7 @@ def strike_screen(play: Play, strike: Strike) -> Group:
 
 
 def timeline_lines(timeline: Timeline, kind: str, first_ms: float | None) -> list[Text]:
-    """The bars, with the gap in red and marks below."""
+    """Render the throughput chart, with the outage highlighted and labeled on the axis."""
     gap = range(*timeline.gap)
     rest = len(timeline.counts) - gap.stop
     axis = Text.assemble(("─" * gap.start, "dim"), ("━" * len(gap), "bold red"), ("─" * rest, "dim"))
@@ -193,10 +197,10 @@ def timeline_lines(timeline: Timeline, kind: str, first_ms: float | None) -> lis
 
 
 def strikes_table(scene: Scenario) -> Table:
-    """How long clients waited, by kind of fault."""
+    """Render outage statistics by fault name."""
     table = Table(box=box.SIMPLE_HEAD, pad_edge=False, padding=(0, 1, 0, 0))
     table.add_column("fault", no_wrap=True, min_width=16)
-    table.add_column("what is done", style="dim")  # the first to give way on a small terminal
+    table.add_column("what is done", style="dim")  # This column shrinks first on a narrow terminal.
     for name in ("times", "median wait", "longest", "new leaders"):
         table.add_column(name, justify="right", no_wrap=True, min_width=max(len(name), 8))
     meanings = {name: harm.meaning for name, harm in {**faults.HARMS, **faults.LEADERLESS_HARMS}.items()}
@@ -216,7 +220,7 @@ def strikes_table(scene: Scenario) -> Table:
 
 
 def waits_table(scene: Scenario) -> Table:
-    """What the waits consisted of."""
+    """Render a sparkline of the outages and their median breakdown."""
     facts = Table.grid(padding=(0, 2))
     facts.add_column(style="dim", no_wrap=True)
     facts.add_column()
@@ -232,13 +236,13 @@ def waits_table(scene: Scenario) -> Table:
 
 
 def _phases(scene: Scenario) -> str:
-    """What waits consisted of: the phases that occurred in most of them."""
+    """Format the median duration of each phase, omitting those under 0.5 ms."""
     lengths = {phase: statistics.median(one.phases_ms[phase] for one in scene.anatomies) for phase in PHASES}
     return " · ".join(f"{NAMES[phase]} {ms:.0f}" for phase, ms in lengths.items() if ms >= 0.5)
 
 
 def spark(values: Sequence[float]) -> str:
-    """A row of bars, the highest for the largest value."""
+    """Render values as a sparkline that is scaled to the largest value."""
     top = max(values, default=0.0) or 1.0
     return "".join(BLOCKS[max(1, round(value / top * 8))] for value in values)
 

@@ -1,4 +1,4 @@
-"""What the operator of a simulated cluster orders: other members, another version, other users."""
+"""Administrative actions on a simulated cluster: membership changes, upgrades and user management."""
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
@@ -15,19 +15,23 @@ if TYPE_CHECKING:
 
 
 class Operator:
-    """Who types `paxosctl`."""
+    """The simulated counterpart of an administrator running `paxosctl`."""
 
     def __init__(self, cluster: "Cluster") -> None:
         self._cluster = cluster
 
     def prepare(self) -> None:
-        """Ask every node for a recent snapshot, as `paxosctl members` does before a change."""
+        """Request a recent snapshot on every node, as `paxosctl member` does before a membership change."""
         for machine in self._cluster.nodes.values():
             machine.ask(lambda driver: driver.prepare_transition())
 
     def set_members(self, members: Sequence[NodeId], format_no: int = 0) -> None:
-        """As `paxosctl members set`: let the data directories be members that these nodes have now; with a format, as
-        `upgrade`. Asked again until it is decided."""
+        """Propose a reconfiguration, and retry until the epoch ends.
+
+        Args:
+            members: The new members, each identified by its current data directory.
+            format_version: The cluster format version to switch to, or 0 to keep the current one.
+        """
         cluster, membership = self._cluster, self._cluster.membership
         what = "switch to the format of the next version" if format_no else f"make {listed(members)} the members"
         format_no = format_no or cluster.model.application.format
@@ -51,7 +55,7 @@ class Operator:
         ask()
 
     def change_version(self, node: NodeId, version: int) -> None:
-        """The program of a machine is replaced by one whose newest format this is."""
+        """Restart a node with a release whose newest supported format is `version`."""
         cluster = self._cluster
         cluster.kill(node)
         cluster.tell(node, "gets the next version" if version == NEXT else "goes back to the version before")
@@ -59,7 +63,7 @@ class Operator:
         cluster.restart(node)
 
     def change_users(self, kind: Any, name: str, rights: tuple[str, ...] = (), bytes_max: int = 0) -> None:
-        """As `paxosctl users`: ordered again until somebody says that it is done."""
+        """Propose a user change, and retry until a node reports its result."""
         cluster = self._cluster
         now_ms = cluster.scheduler.now_ms
         change = UserChange(f"{now_ms}-{name}", now_ms, kind, name, rights, bytes_max=bytes_max)

@@ -1,4 +1,4 @@
-"""The applications in the simulator."""
+"""Applications and workloads for simulated clusters."""
 
 from collections.abc import Callable
 from typing import Any, Final
@@ -17,29 +17,28 @@ from paxos_twisted.statemachine.application import Application
 ON_PURPOSE: Final = "a mistake on purpose"
 
 NEXT: Final = NEWEST + 1
-"""The format of the version that simulated machines may pretend to run."""
+"""The format version of a hypothetical next release, used to simulate upgrades."""
 
 
 class NextBank(Bank):
-    """The bank of that version: in the new format a deposit adds one more than was paid in."""
+    """The bank of the hypothetical next release. In the new format, each deposit adds one extra unit."""
 
     def apply(self, op: BankOp, client: int) -> BankResult:
-        """As the format says."""
         if self.format >= NEXT and op.kind == DEPOSIT:
             op = msgspec.structs.replace(op, amount=op.amount + 1)
         return super().apply(op, client)
 
     def apply_series(self, ops: Any, client: int) -> list[Any]:
-        """The same."""
         return (Application if self.format >= NEXT else Bank).apply_series(self, ops, client)
 
 
 class BrittleStore(KeyValueStore):
-    """The shipped store, which raises behind some of its writes, as an application with a mistake would. The replicated
-    state has to undo them and to refuse the operation, at every replica."""
+    """A key-value store that raises after certain writes, to simulate an application bug.
+
+    Every replica must roll back the write and reject the operation.
+    """
 
     def apply(self, op: KvOp, client: int) -> KvResult:
-        """Execute an operation, and fail at some."""
         result = super().apply(op, client)
         if isinstance(op, Put | CompareAndSet) and op.value == b"3" and op.key.endswith(("0", "5")):
             raise ValueError(ON_PURPOSE)
@@ -47,10 +46,11 @@ class BrittleStore(KeyValueStore):
 
 
 class Workload:
-    """One application, and what simulated clients ask it for.
+    """An application together with its operation generator and checker model.
 
     Args:
-        is_brittle: the store has a mistake.
+        name: The application's registered name.
+        inject_errors: Whether to replace the key-value store with `FaultyStore`.
     """
 
     def __init__(self, name: str, *, is_brittle: bool = True) -> None:
@@ -60,19 +60,19 @@ class Workload:
         self.draw: Callable[[Callable[[], float], Habits, int], Any] = self._app.users().draw
 
     def application(self, version: int = NEWEST) -> Application:
-        """A new replica's. `version`: the newest format that its program knows."""
+        """Create a state machine for a release whose newest supported format is `version`."""
         if version >= NEXT and self.name == Bank.name:
             return NextBank()
         return BrittleStore() if self._is_brittle else self._app.state_machine()
 
     def unstamped(self, raw: bytes) -> bytes:
-        """A command as its client sent it: with 0 where the proposer has put its time."""
+        """Reset a command's proposer timestamp to 0, which restores the bytes that the client sent."""
         application = self.application()
         command = msgspec.msgpack.decode(raw, type=Command[application.op_type])  # type: ignore[name-defined]
         return msgspec.msgpack.encode(msgspec.structs.replace(command, op=application.stamp(command.op, 0)))
 
     def checker(self) -> Rules[Any, Any]:
-        """What the search of `paxos_twisted.checker` works with."""
+        """Return the application's model for the linearizability checker."""
         return self._app.rules()
 
 

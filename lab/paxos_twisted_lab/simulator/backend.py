@@ -1,4 +1,4 @@
-"""A world in virtual time: stories are played on a simulated cluster, and every invariant is checked at every event."""
+"""A backend that runs experiments on a simulated cluster, checking the invariants at every event."""
 
 import platform
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -42,12 +42,12 @@ POLL_S: Final = 0.005
 
 
 class Simulated:
-    """See `paxos_twisted_lab.backend.World`.
+    """The virtual-time implementation of `paxos_twisted_lab.backend.Backend`.
 
     Args:
-        seed: everything that is random in the cluster.
-        folder: for the configuration, and what a story keeps.
-        about: the cluster, see `make_config`.
+        seed: The seed for all randomness in the cluster.
+        directory: The location of the configuration file and the experiment's output.
+        **config_options: Cluster options, passed to `make_config`.
     """
 
     identity: Identity | None = None
@@ -82,26 +82,21 @@ class Simulated:
             machine.events = Events(node, metrics, self.clock.seconds, self.now_ns)
 
     def crowd(self) -> float:
-        """See `World`."""
         return 1.0
 
     def dial(self, address: Address) -> Endpoint:
-        """See `World`."""
         return dial(self.cluster, 0)(address)
 
     async def up(self, *nodes: NodeId) -> None:
-        """See `World`."""
         for node in nodes or self.config.members:
             self.cluster.restart(node)
         for node in nodes or self.config.members:
             await self._until(partial(self._is_ready, node), f"node {node} is not ready")
 
     async def status(self) -> Statuses:
-        """See `World`."""
         return {node: self._status(machine) for node, machine in self.cluster.nodes.items()}
 
     async def events(self) -> tuple[Event, ...]:
-        """See `World`."""
         found = [
             Event(one["time_ns"], node, one["event"], one.get("peer"), one.get("rnd"), one.get("cause", ""))
             for node, machine in self.cluster.nodes.items()
@@ -111,23 +106,20 @@ class Simulated:
         return tuple(sorted(found, key=lambda event: event.time_ns))
 
     async def lines(self) -> Sequence[Line]:
-        """See `World`. From the first question on."""
+        """Return the trace lines since the previous call. The first call starts tracing."""
         if self.cluster.story is None:
             self.cluster.story = Story(self.cluster, self._lines.append)
         told, self._lines[:] = self._lines[:], []
         return told
 
     async def film(self) -> str:
-        """See `World`."""
         return ""
 
     def cannot(self, fault: Fault) -> str:
-        """See `World`."""
         known = (KILL, STOP, FREEZE, CUT, MESSAGES, HANDOVER)
         return "" if fault.kind in known else f"a simulated story cannot have the fault {fault.kind!r}"
 
     async def strike(self, fault: Fault) -> Blow:
-        """See `World`."""
         begun_ns, cluster = self.now_ns(), self.cluster
         if fault.kind in (CUT, MESSAGES):
             for rule in rules_of(fault):
@@ -145,7 +137,6 @@ class Simulated:
         return blow
 
     async def mend(self, blow: Blow) -> None:
-        """See `World`."""
         blow.mended_ns = self.now_ns()
         if blow.fault.kind in (CUT, MESSAGES):
             for rule in rules_of(blow.fault):
@@ -156,10 +147,9 @@ class Simulated:
         await self.up(*blow.fault.nodes)
 
     async def restored(self) -> None:
-        """See `World`."""
+        """Do nothing, because simulated nodes need no cleanup."""
 
     def facts(self) -> Mapping[str, str]:
-        """See `World`."""
         shared = self.config.shared
         return {
             "paxos-twisted": __version__,
@@ -170,10 +160,10 @@ class Simulated:
         }
 
     def play(self, story: Callable[[], Awaitable[Value]]) -> Value:
-        """Run one event after the other until the story is over.
+        """Run simulation events until the script finishes, and return its result.
 
         Raises:
-            Violation: an invariant is broken.
+            InvariantError: An invariant was violated.
         """
         done = Deferred.fromCoroutine(_awaited(story()))
         ends: list[Value | Failure] = []
@@ -181,7 +171,8 @@ class Simulated:
         try:
             self._run_until(ends)
         except Violation:
-            for node in self.config.members:  # nothing counts any more but that the story ends in order
+            # Stop the nodes so that the script can clean up without further violations.
+            for node in self.config.members:
                 self.cluster.kill(node)
             done.cancel()
             self._run_until(ends)
@@ -191,7 +182,7 @@ class Simulated:
             end.raiseException()
         return end
 
-    # Inside
+    # Internal helpers
 
     def _run_until(self, ends: list[Any]) -> None:
         scheduler = self.cluster.scheduler
@@ -221,7 +212,8 @@ class Simulated:
         found = driver.status()
         peers = found.get("peers", {})
         found["commands"]["from_snapshot"] = state.from_snapshot
-        picture = ReplicatedState.photograph(state)  # nobody needs to know
+        # Bypass the instrumented override, which notifies the checker.
+        picture = ReplicatedState.photograph(state)
         while picture.next_piece() is not None:
             pass
         more = {

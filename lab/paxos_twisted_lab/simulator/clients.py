@@ -1,6 +1,6 @@
-"""Simulated users: each runs the shipped client library, thinks, asks again, and sometimes dies.
+"""Simulated clients that run the production client library, with think time, retries and crashes.
 
-What they asked and learnt goes into a history, in the format of `paxos_twisted.checker`.
+Their requests and outcomes are recorded in a `paxos_twisted.checker` history.
 """
 
 from collections.abc import Callable
@@ -26,19 +26,19 @@ if TYPE_CHECKING:
 
 
 class User:
-    """Somebody at a client program: one session at a time; a new program after it has died."""
+    """A client process that uses one session at a time and restarts after a crash."""
 
     def __init__(self, number: int, cluster: "Cluster", habits: Habits, name: str = "") -> None:
         self.number = number
         self.name = name
-        """Of a user whose rights may change; empty: the operator."""
+        """The authenticated user's name, or "" for the operator."""
         self.habits = habits
         self.answered_count = 0
         self.redirects = 0
         self.pending = 0
-        """Requests without an outcome."""
+        """The number of requests in flight."""
         self.answers: list[tuple[ClientId, int, Any]] = []
-        """Everything this user was told as done, but for reads that may be old: DUR."""
+        """(client, seq, result) for each successful request except stale reads. Used to check durability."""
         self._cluster = cluster
         self._rng = cluster.stream(f"client {number}")
         self._left = habits.requests
@@ -48,26 +48,26 @@ class User:
         self._run_program()
 
     def start(self, delay_ms: int) -> None:
-        """Begin with the first request(s) after `delay_ms`."""
+        """Start sending requests after `delay_ms`."""
         for _ in range(self.habits.outstanding):
             self._cluster.scheduler.after(delay_ms + int(self._rng.random() * 5), self._next)
 
     def stop(self) -> None:
-        """Begin no further requests; finish the open ones."""
+        """Stop sending new requests, and let those in flight finish."""
         self._left = 0
 
     def aim(self, node: NodeId) -> None:
-        """Talk to this node from now on (a scenario wants it there)."""
+        """Direct future requests to `node`."""
         self._pool.prefer(parse_address(self._cluster.addresses[node]))
 
     @property
     def client(self) -> ClientId:
-        """The session that is in use."""
+        """The ID of the current session."""
         return self._session.client
 
     @property
     def is_done(self) -> bool:
-        """All requests have their outcomes."""
+        """Whether all requests have been sent and have completed."""
         return not self._left and not self.pending
 
     def _run_program(self) -> None:
@@ -79,7 +79,7 @@ class User:
         self._age_ms = self._draw_age()
         self._reads = habits.reads
         if habits.takes_old and self._age_ms is not None and rand() < 0.5:
-            self._reads = True  # whoever also writes ends up at the leader
+            self._reads = True  # Only read: a write would redirect the client to the leader.
         self._pool = Pool(
             cluster.clock,
             addresses,
@@ -95,7 +95,7 @@ class User:
         self._session = self._pool.session()
 
     def _draw_age(self) -> int | None:
-        """How old reads may be. Those who only read ask any node."""
+        """Choose the maximum staleness of reads. Read-only clients use 0, which lets any node serve them."""
         rand, takes_reads = self._rng.random, self._cluster.takes_reads
         if self.habits.reads and takes_reads:
             return 0
@@ -103,20 +103,22 @@ class User:
             return None
         return (None, None, None, 0, int(rand() * 500), ANY_AGE)[int(rand() * 6)]
 
-    # ---- requests
+    # Requests
 
     def _next(self) -> None:
         if not self._left:
             return
         if self._session.is_expired:
             self._session = self._pool.renew(self._session)
-        if self.name and self._pool.current is None:  # ids of sessions hold a number that only nodes know
+        # Session IDs embed the user ID, which the client learns in the handshake.
+        if self.name and self._pool.current is None:
             self._pool.connect()
             self._cluster.scheduler.after(20, self._next)
             return
         self._left -= 1
         op = self._draw()
-        is_old = bool(self._age_ms) and type(op) is not tuple and self._is_read(op)  # no place in the order
+        # Stale reads are not linearizable, so the history omits them.
+        is_old = bool(self._age_ms) and type(op) is not tuple and self._is_read(op)
         self.pending += 1
         request = self._session.submit(op, partial(self._ended, is_old=is_old))
         if not is_old:
@@ -124,7 +126,7 @@ class User:
         self._cluster.note(lambda: f"user {self.number} asks {request.client}/{request.seq}: {op!r}")
 
     def _draw(self) -> Any:
-        """One operation, or a series."""
+        """Generate an operation or a batch of operations."""
         habits, rand, draw = self.habits, self._rng.random, self._cluster.workload.draw
         if self._reads is not None:
             while self._is_read(op := draw(rand, habits, self.number)) is not self._reads:
@@ -155,13 +157,13 @@ class User:
         cluster.scheduler.after(int(self._rng.random() * self.habits.think_ms), self._next)
 
     def _as_told(self, request: Request) -> Any:
-        """What the answer said, as the model has it: of a series, the encoded list of what there was to say."""
+        """Return the result in the reference model's form, which for a batch is an encoded list."""
         if type(request.op) is not tuple:
             return request.result
         assert self._series_type is not None
         return msgspec.msgpack.encode([self._series_type.brief(result) for result in request.result])
 
-    # ---- trouble
+    # Client crashes
 
     def _on_move(self, move: Move) -> None:
         self.redirects += move.cause == REDIRECT
@@ -169,14 +171,14 @@ class User:
             self._cluster.scheduler.after(0, partial(self._die, self._pool))
 
     def _die(self, pool: Pool) -> None:
-        """The program ends, and is started again: a new session that knows nothing of the old one."""
+        """Simulate a client crash and restart, which abandons the current session."""
         if pool is self._pool:
             pool.close()
             self._run_program()
 
 
 def dial(cluster: "Cluster", user: int, name: str = "") -> Callable[[Address], Endpoint]:
-    """How the programs of a user reach nodes: `Pool(endpoint=…)`."""
+    """Return an endpoint factory through which one client's connection pool reaches the simulated nodes."""
     nodes = {address: node for node, address in cluster.addresses.items()}
 
     def endpoint(address: Address) -> Endpoint:

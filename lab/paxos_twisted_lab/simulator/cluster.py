@@ -1,10 +1,12 @@
-"""A whole cluster in one process: machines, network, clients, and the invariants watching. One seed, one run.
+"""A simulated cluster with its nodes, network, clients and invariant checkers. The seed determines the run.
 
-cluster = Cluster(seed=7, nodes=3)
-cluster.start()
-cluster.run(1000)                  # virtual milliseconds
-cluster.kill(cluster.leader())
-cluster.finish()                   # heal everything; LIV, DUR, EQ, LIN …
+For example::
+
+    cluster = SimCluster(seed=7, nodes=3)
+    cluster.start()
+    cluster.run(1000)  # Virtual milliseconds.
+    cluster.kill(cluster.leader())
+    cluster.finish()  # Heal all faults and run the final checks.
 """
 
 import random
@@ -39,16 +41,16 @@ from paxos_twisted_lab.simulator.scheduler import Scheduler, VirtualClock
 from paxos_twisted_lab.simulator.trace import Trace
 
 EVENTS_MAX = 400_000
-"""A run that needs more is stuck in a circle of messages, which is a failure, too."""
+"""The event limit of a run. Exceeding it indicates a livelock and counts as a liveness violation."""
 
 
 def stream_of(seed: int | str, name: str) -> random.Random:
-    """An independent source of randomness. (Seeding with a string does not depend on `hash()`.)"""
+    """Create an independent random generator. String seeds are not affected by hash randomization."""
     return random.Random(f"{seed}/{name}")
 
 
 class Cluster:
-    """Machines, network and clients from one seed."""
+    """The nodes, network and clients of one deterministic simulation run."""
 
     def __init__(
         self,
@@ -76,8 +78,10 @@ class Cluster:
         self.snapshot_every = snapshot_every
         self.session_expiry = session_expiry
         self.self_check_every = self_check_every
-        """Turns of a node between two calls of its engine's own `check_invariants`, which walks over the whole log.
-        The invariants here are checked at every event all the same."""
+        """The number of reactor turns between calls of an engine's `check_invariants`, which scans the whole log.
+
+        The simulator's external invariants are checked at every event regardless.
+        """
         self.name = "simulated"
         self.takes_reads = self.subject.has_leader and not reads_take_slots
         self.addresses = {node: f"127.0.0.1:{7100 + node}" for node in self.ids}
@@ -85,11 +89,11 @@ class Cluster:
         self.scheduler = Scheduler()
         self.story = None if trace is None or trace.tell is None else Story(self, trace.tell)
         self.clock = VirtualClock(self.scheduler)
-        """What the programs of users take for their reactor."""
+        """The reactor clock that simulated clients use."""
         sample = self.workload.application()
         self.model = Model(self.workload.application(NEXT))
         self.invariants = self.subject.invariants(self.ids, self.model, sample, self.settings)
-        """Those of the newest epoch."""
+        """The invariant checker of the latest epoch."""
         self.membership = Membership(self)
         self.operator = Operator(self)
         if sample.stamps:
@@ -111,47 +115,47 @@ class Cluster:
         self.clients: list[User] = []
         self.history: History[Any, Any] = History()
         self.unreachable: set[tuple[int, NodeId]] = set()
-        """(client number, node): packets between them are lost."""
+        """The (client index, node) pairs between which packets are dropped."""
         self.stops: list[tuple[NodeId, str]] = []
-        """Processes that ended themselves, and why."""
+        """(node, reason) for each process that stopped itself."""
         self.allowed_stops: set[NodeId] = set()
-        """Nodes to which something was done that may make them stop or refuse to start."""
+        """Nodes that may stop or fail to start because of an injected fault."""
         self.banned: set[NodeId] = set()
-        """Nodes whose disk was lost or replaced by an old one: they may run, but nobody may listen to them."""
+        """Nodes that were removed, or whose disk was lost or rolled back. They may run, but peers must ignore them."""
         self.slowest_rate = 1.0
-        """Of all clocks so far."""
+        """The lowest clock rate that any node has had."""
         self.is_healed = False
         self._rules: list[Rule] = []
         self.client_rng = self.stream("clients")
 
-    # ---- set-up
+    # Setup
 
     def stream(self, name: str) -> random.Random:
-        """A source of randomness, the same for the same seed and name."""
+        """Create a random generator that depends only on the cluster's seed and `name`."""
         return stream_of(self.seed, name)
 
     def _on_durable(self, node: NodeId, records: Sequence[Record]) -> None:
-        if self.film is not None:  # first: the next line may find that it is wrong
+        if self.film is not None:  # Record first, because the invariant check may raise.
             self.film.durable(node, records)
         self.nodes[node].invariants.on_durable(node, records)
         if records and type(bridge := records[-1]) is Bridge:
             self.membership.entered(node, bridge.standing, bridge.standing.begins)
 
     def empty_state(self, format_no: int) -> ReplicatedState:
-        """One that nobody watches."""
+        """Create an empty replicated state that does not report to the invariant checker."""
         application = self.workload.application(format_no)
         application.format = format_no
         is_ordered = ENGINES[self.subject.name].is_ordered
         return ReplicatedState(application, self.session_expiry, is_ordered=is_ordered, limits=self.limits)
 
     def start(self) -> None:
-        """All nodes start within a few milliseconds."""
+        """Schedule all nodes to start within the next 20 ms."""
         rng = self.stream("start")
         for node in self.nodes.values():
             self.scheduler.after(int(rng.random() * 20), partial(_start_first, node))
 
     def add_clients(self, count: int, habits: Habits | None = None, start_ms: int = 0, name: str = "") -> list[User]:
-        """Add clients that begin `start_ms` from now, and return them. `name`: of their user, see `change_users`."""
+        """Add and return clients that start in `start_ms` and authenticate as the user `name`."""
         added = []
         for _ in range(count):
             user = User(len(self.clients), self, habits or Habits(), name)
@@ -160,25 +164,25 @@ class Cluster:
             added.append(user)
         return added
 
-    # ---- running
+    # Running
 
     def run(self, ms: int) -> None:
-        """Let `ms` virtual milliseconds pass."""
+        """Advance virtual time by `ms` milliseconds."""
         self.scheduler.run(self.scheduler.now_ms + ms, EVENTS_MAX)
         self._check_events()
 
     def run_until(self, condition: Callable[[], bool], bound_ms: int, what: str) -> int:
-        """Run until `condition` holds and return how long it took.
+        """Run until `condition` holds, and return the elapsed virtual milliseconds.
 
         Raises:
-            Violation: LIV, it does not hold within `bound_ms`.
+            InvariantError: The condition does not hold within `timeout_ms`, which is a liveness violation.
         """
         start = self.scheduler.now_ms
         step = self.scheduler.step
         end = start + bound_ms
         checked = -1
         while True:
-            if self.scheduler.now_ms != checked:  # once per virtual millisecond
+            if self.scheduler.now_ms != checked:  # Evaluate at most once per virtual millisecond.
                 checked = self.scheduler.now_ms
                 if condition():
                     return checked - start
@@ -190,38 +194,38 @@ class Cluster:
         if self.scheduler.events >= EVENTS_MAX:
             raise Violation(f"LIV: more than {EVENTS_MAX} events. {describe(self)}")
 
-    # ---- looking
+    # Inspection
 
     @property
     def members(self) -> tuple[NodeId, ...]:
-        """Of the newest epoch."""
+        """The members of the latest epoch."""
         return self.invariants.nodes
 
     def live(self) -> list[NodeId]:
-        """Nodes whose process runs and belongs to the cluster."""
+        """Return the members that are running and not banned."""
         return [number for number in self.members if self.nodes[number].is_running and number not in self.banned]
 
     def leader(self) -> NodeId | None:
-        """The running node that leads, as the engine's subject sees it; None when none does."""
+        """Return the running leader according to the engine adapter, or None if there is none."""
         return self.subject.leader(
             {number: node.engine for number, node in self.nodes.items() if node.engine is not None}
         )
 
     def need_leader(self, bound_ms: int = 5000) -> NodeId:
-        """Run until some node leads, and return it."""
+        """Run until a leader is elected, and return it."""
         self.run_until(lambda: self.leader() is not None, bound_ms, "somebody leads")
         leader = self.leader()
         assert leader is not None
         return leader
 
     def engine(self, node: NodeId) -> Engine:
-        """The engine of a node that is up."""
+        """Return the engine of a running node."""
         engine = self.nodes[node].engine
         assert engine is not None
         return engine
 
     def serves(self) -> bool:
-        """Whether all nodes speak with each other, and clients are served: where there is no leader, by each."""
+        """Return whether all nodes are connected and the leader (in EPaxos, every node) can serve clients."""
         drivers = [machine.driver for machine in self.nodes.values()]
         if not all(driver is not None and driver.participation.speaks_with_all for driver in drivers):
             return False
@@ -230,28 +234,27 @@ class Cluster:
         return all(self.engine(node).takes_commands for node in self.ids)
 
     def followers(self) -> list[NodeId]:
-        """All nodes but the leader."""
+        """Return all nodes except the leader."""
         return [node for node in self.ids if node != self.leader()]
 
     def adu(self, node: NodeId) -> int:
-        """Last applied slot of a running node, -1 of one that is down."""
+        """Return the node's last applied slot, or -1 if the node is down."""
         state = self.nodes[node].state
         return -1 if state is None else state.applied
 
     def answered(self) -> int:
-        """Requests answered so far, over all clients."""
+        """Return the number of successful requests across all clients."""
         return sum(client.answered_count for client in self.clients)
 
     def leader_changes(self) -> int:
-        """How often leadership was won, less the first time."""
+        """Return the number of elections won after the first."""
         return self.invariants.leader_changes
 
     def disk(self, node: NodeId) -> SimDisk:
-        """The disk of a node."""
         return self.nodes[node].disk
 
     def note(self, text: Callable[[], str]) -> None:
-        """Add a line to the trace, if there is one."""
+        """Add a line to the raw trace. `text` is called only if tracing is enabled."""
         if self.trace is not None:
             self.trace.add(self.scheduler.now_ms, text())
 
@@ -259,28 +262,28 @@ class Cluster:
         assert self.trace is not None
         self.trace.add(self.scheduler.now_ms, text)
 
-    # ---- faults
+    # Fault injection
 
     def _strike(self, node: NodeId, what: str) -> None:
-        """Something is done to a node: it stands in the trace and in the story."""
+        """Record a process fault in both the raw trace and the message trace."""
         self.note(lambda: f"node {node} {what}")
         if self.story is not None:
             self.story.struck(node, what)
 
     def tell(self, node: NodeId, what: str) -> None:
-        """For the story: what is done to a node's disk, clock, users or messages."""
+        """Record a change to a node's disk, clock, users or messages in the message trace."""
         if self.story is not None:
             self.story.struck(node, what, CHANGE)
 
     def kill(self, node: NodeId) -> None:
-        """kill -9."""
+        """Terminate the node's process immediately, as SIGKILL does."""
         machine = self.nodes[node]
         if machine.is_running:
             self._strike(node, "is killed")
             machine.kill()
 
     def stop(self, node: NodeId) -> None:
-        """SIGTERM: the process hands leadership over, writes what is to be written, and ends."""
+        """Shut the node down gracefully, as SIGTERM does: transfer leadership, flush writes and exit."""
         machine = self.nodes[node]
         if not machine.is_running or machine.is_frozen:
             return
@@ -297,7 +300,7 @@ class Cluster:
         self.scheduler.after(30, end)
 
     def cut_power(self, node: NodeId) -> None:
-        """The machine stops at once."""
+        """Simulate a power loss on the node's host."""
         machine = self.nodes[node]
         if machine.is_powered:
             self._strike(node, "loses power")
@@ -306,14 +309,14 @@ class Cluster:
             machine.end()
 
     def restart(self, node: NodeId) -> bool:
-        """Start the process again, if it is down. Returns whether it runs."""
+        """Start the node if it is down, and return whether it is running."""
         machine = self.nodes[node]
         if not machine.is_running and not machine.start() and node not in self.allowed_stops:
             raise Violation(f"STOP: node {node} refuses to start: {machine.refused}")
         return machine.is_running
 
     def stopped_itself(self, node: NodeId, reason: str) -> None:
-        """The process of `node` has ended itself."""
+        """Handle a node that stops itself, which is a violation unless an injected fault explains it."""
         self._strike(node, f"stops: {reason}")
         self.stops.append((node, reason))
         machine = self.nodes[node]
@@ -322,64 +325,64 @@ class Cluster:
             raise Violation(f"STOP: node {node} stops: {reason}")
 
     def rejected(self, node: NodeId, reason: str) -> None:
-        """A peer refuses the data directory of `node`."""
+        """Handle the rejection of a node's data directory, which is a violation unless a fault explains it."""
         self.note(lambda: f"node {node} is rejected: {reason}")
         self.nodes[node].rejections += 1
         if node not in self.allowed_stops:
             raise Violation(f"STOP: node {node} is rejected: {reason}")
 
     def freeze(self, node: NodeId) -> None:
-        """SIGSTOP."""
+        """Pause the node's process, as SIGSTOP does."""
         machine = self.nodes[node]
         if machine.is_running:
             self._strike(node, "is frozen")
             machine.is_frozen = True
 
     def thaw(self, node: NodeId) -> None:
-        """SIGCONT."""
+        """Resume a paused process, as SIGCONT does."""
         machine = self.nodes[node]
         if machine.is_running and machine.is_frozen:
             self._strike(node, "thaws")
             machine.thaw()
 
     def cut(self, src: NodeId, dst: NodeId, mode: str = "drop") -> None:
-        """Cut one direction, see `SimNetwork.cut`."""
+        """Cut the link from `src` to `dst`. See `Link.cut` for the modes."""
         self.note(lambda: f"{src}->{dst} cut ({mode})")
         if self.story is not None:
             self.story.struck(src, f"can no longer reach node {dst}")
         self.network.cut(src, dst, mode)
 
     def mend(self, src: NodeId, dst: NodeId) -> None:
-        """End a cut."""
+        """Heal the link from `src` to `dst`."""
         self.note(lambda: f"{src}->{dst} mended")
         if self.story is not None:
             self.story.struck(src, f"can reach node {dst} again")
         self.network.mend(src, dst)
 
     def cut_both(self, a: NodeId, b: NodeId, mode: str = "drop") -> None:
-        """Cut both directions."""
+        """Cut the link between two nodes in both directions."""
         self.cut(a, b, mode)
         self.cut(b, a, mode)
 
     def mend_both(self, a: NodeId, b: NodeId) -> None:
-        """End both cuts."""
+        """Heal the link between two nodes in both directions."""
         self.mend(a, b)
         self.mend(b, a)
 
     def isolate(self, node: NodeId, mode: str = "drop") -> None:
-        """Cut a node off from all others."""
+        """Partition a node from all other nodes."""
         for other in self.ids:
             if other != node:
                 self.cut_both(node, other, mode)
 
     def rejoin(self, node: NodeId) -> None:
-        """End `isolate`."""
+        """Heal all links of a node."""
         for other in self.ids:
             if other != node:
                 self.mend_both(node, other)
 
     def keep_links(self, pairs: Sequence[tuple[int, int]]) -> None:
-        """Cut all links but these."""
+        """Cut all links except those between the given pairs."""
         kept = {frozenset(pair) for pair in pairs}
         for a in self.ids:
             for b in self.ids:
@@ -387,30 +390,30 @@ class Cluster:
                     self.cut_both(a, b)
 
     def add_rule(self, rule: Rule) -> None:
-        """Set a rule of the message-fault layer."""
+        """Add a message fault rule."""
         self.set_rules([*self._rules, rule])
 
     def remove_rule(self, rule: Rule) -> None:
-        """Take it out again."""
+        """Remove a message fault rule if it is active."""
         if rule in self._rules:
             self._rules.remove(rule)
         self.set_rules(self._rules)
 
     def set_rules(self, rules: list[Rule]) -> None:
-        """These, and no others."""
+        """Replace all message fault rules."""
         self._rules = rules
         self.note(lambda: f"message faults: {self._rules!r}")
         now_ms = self.scheduler.now_ms
         self.network.faults = FaultLayer(self._rules, self.stream(f"faults {now_ms}"), now_ms) if self._rules else None
 
     def set_clock_rate(self, node: NodeId, rate: float) -> None:
-        """The clock of a machine runs fast or slow."""
+        """Make the node's clock run at `rate` times the speed of virtual time."""
         self.note(lambda: f"clock of node {node} runs at {rate:.2f}")
         self.slowest_rate = min(self.slowest_rate, rate)
         self.nodes[node].clock.set_rate(rate)
 
     def ban(self, node: NodeId, disk: str = "an older copy of its disk") -> None:
-        """The disk of `node` is not the one that it had: its peers must not listen to it any more."""
+        """Record that the node's disk was replaced, so that its peers are expected to reject it."""
         self.tell(node, f"gets {disk}")
         self.banned.add(node)
         self.allowed_stops.add(node)
@@ -418,27 +421,27 @@ class Cluster:
             evidence.mute(node)
 
     def lose_disk(self, node: NodeId) -> None:
-        """The machine dies, and somebody starts it again with an empty disk, as if it were its first start."""
+        """Power the host off and replace its disk with a newly initialized, empty one."""
         self.cut_power(node)
         self.ban(node, "an empty disk")
         self.disk(node).format(f"identity-{node}-{self.scheduler.now_ms}")
 
-    # ---- the end
+    # Final checks
 
     def liveness_ms(self) -> int:
-        """LIV: within this time after the last fault everything that is open must be answered, and all nodes level.
+        """Return the time after the last fault within which all requests must complete and all nodes converge.
 
-        What the engine's subject allows for an election, a connection that must time out, and clients that have just
-        begun to wait for a node that will not answer, twice; the rest is room for state transfer and a few round trips.
+        It allows for an election, a connection timeout and two client timeouts, plus one second for state transfer and
+        round trips.
         """
         waits = [client.habits.timeout_ms for client in self.clients]
         return self.subject.election_ms(self.settings) + CONNECTION_TIMEOUT_MS + 2 * max(waits, default=0) + 1000
 
     def finish(self, bound_ms: int | None = None) -> int:
-        """Heal everything and check what must hold at the end. Returns how long the cluster needed to get quiet.
+        """Heal all faults, run the final checks, and return the milliseconds that the cluster took to quiesce.
 
         Raises:
-            Violation: LIV, DUR, EQ or LIN.
+            InvariantError: Liveness, durability, state equality or linearizability is violated.
         """
         final_checks.heal(self)
         needed = final_checks.come_to_rest(self, bound_ms or self.liveness_ms())
@@ -447,7 +450,7 @@ class Cluster:
 
 
 def describe(cluster: Cluster) -> str:
-    """The state of all nodes and clients in one line."""
+    """Summarize the state of all nodes and clients on one line."""
     parts = []
     for number, node in cluster.nodes.items():
         engine = node.engine

@@ -1,4 +1,4 @@
-"""Roles of one's own in the shipped engine: a Python file with a class that inherits from one of them."""
+"""Loading of user-written acceptor, learner and proposer subclasses into the Multi-Paxos engine."""
 
 import inspect
 import re
@@ -14,18 +14,18 @@ from paxos_twisted.consensus.multipaxos.proposer import Proposer
 from paxos_twisted_lab.simulator.mutation import Mutant
 
 ROLES: Final[dict[type, Any]] = {Acceptor: restore, Learner: replica, Proposer: replica}
-"""The parts of Multi-Paxos that can be replaced, and the module that makes each."""
+"""The replaceable role classes, each with the module that instantiates it."""
 
 
 def own_roles(path: Path) -> Mutant:
-    """The engine with the roles of this file.
+    """Return a mutant that substitutes the role subclasses defined in the file at `path`.
 
     Raises:
-        ValueError: there is none in it, a method is misspelt, or Python cannot read it.
+        ValueError: The file fails to run, defines no role subclass, or appears to misspell a method name.
     """
     try:
         found = runpy.run_path(str(path), run_name=path.stem)
-    except Exception as error:  # whatever stands there
+    except Exception as error:  # User code can raise anything.
         where = f", line {error.lineno}" if isinstance(error, SyntaxError) else place_in(path, error)
         raise ValueError(f"{path}{where}: {type(error).__name__}: {error}") from None
     own = {
@@ -51,7 +51,7 @@ def own_roles(path: Path) -> Mutant:
 
 
 def place_in(path: Path, error: Exception) -> str:
-    """The last line of this file that took part in an error."""
+    """Return ", line N" for the innermost traceback frame in `path`, or "" if there is none."""
     trace, line = error.__traceback__, 0
     while trace is not None:
         line = trace.tb_lineno if trace.tb_frame.f_code.co_filename == str(path) else line
@@ -60,6 +60,6 @@ def place_in(path: Path, error: Exception) -> str:
 
 
 def crash_in(path: Path, where: str) -> str:
-    """The same for an error that is a text: the end of a traceback, as one sentence."""
+    """Summarize a formatted traceback by its innermost frame in `path`, or return "" if there is none."""
     lines = re.findall(rf'File "{re.escape(str(path))}", line (\d+)', where)
     return f"{path}, line {lines[-1]}: {where.strip().splitlines()[-1]}" if lines else ""

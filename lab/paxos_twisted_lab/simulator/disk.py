@@ -1,11 +1,11 @@
-"""The simulated disk of one node: sealed rows, one transaction at a time, and everything that can go wrong with them.
+"""A simulated disk with checksummed rows, group commit and fault injection.
 
-It keeps what SQLite keeps (rows, the row that names the last one, the snapshot and its pieces) and commits as the
-writer thread does: everything that has gathered since the last commit goes in as one transaction. What the shipped code
-seals and judges is sealed and judged by the shipped code: `paxos_twisted.storage.transaction` and `.recovery`.
+It stores the same data as the SQLite store: log rows, the log end marker, and the snapshot with its chunks. Like the
+writer thread, it commits all writes queued since the previous commit as one transaction. Encoding and recovery use the
+production code in `paxos_twisted.storage.transaction` and `paxos_twisted.storage.recovery`.
 
-A crash leaves more possibilities than SQLite does: of the transaction in flight, power loss keeps nothing, all of it,
-or any subset of its rows, some of them torn, but then never the row that names the last one.
+Its crash model is harsher than SQLite's. After a power loss, the transaction in flight may survive entirely, not at
+all, or as any subset of its rows, some of them torn. A partial transaction never includes the log end marker.
 """
 
 import random
@@ -31,16 +31,16 @@ from paxos_twisted_lab.simulator.scheduler import Scheduler
 CLUSTER = "sim"
 
 AMPLE = 1 << 50
-"""Bytes of space that a disk has until somebody says otherwise."""
+"""The default free space, which is effectively unlimited."""
 
 FULL_RETRY_MS = 50
-"""A full disk is asked again after this long."""
+"""The retry interval for a commit on a full disk."""
 
 READ_MS = 1
 
 
 class Image(msgspec.Struct):
-    """What lies on the platters. A copy of it is a backup."""
+    """The durable contents of a disk."""
 
     identity: str
     rows: dict[int, bytes]
@@ -52,39 +52,39 @@ class Image(msgspec.Struct):
     format: int = NEWEST
 
     def copy(self) -> "Image":
-        """A copy that does not change with the original."""
+        """Return an independent copy."""
         return msgspec.structs.replace(self, rows=dict(self.rows), pieces=dict(self.pieces))
 
 
 class Owner(Protocol):
-    """The process that has opened the disk."""
+    """Callbacks of the process that has the disk open."""
 
     def persisted(self, write_no: int) -> None:
-        """All writes up to this number are durable."""
+        """Handle the completion of all writes up to `write_no`."""
         ...
 
     def disk_changed(self, state: DiskState) -> None:
-        """The disk is full, or it is good again."""
+        """Handle the disk becoming full or writable again."""
         ...
 
     def disk_failed(self, reason: str) -> None:
-        """A write or sync has failed: what is on the disk now is unknown. The process must end."""
+        """Handle a failed write or fsync. The disk contents are unknown, so the process must exit."""
         ...
 
     def hand_over(self, action: Callable[[], None]) -> None:
-        """Run `action` in the process, as soon as it is not frozen."""
+        """Run `action` in the process, deferring it while the process is paused."""
         ...
 
 
 class Commit(NamedTuple):
-    """One commit under way."""
+    """A transaction in flight and the records that it contains."""
 
     transaction: Transaction
     records: list[Record]
 
 
 class SimDisk:
-    """The disk, and the writer thread of the process that has it open."""
+    """A node's simulated disk and writer thread."""
 
     def __init__(
         self,
@@ -97,18 +97,18 @@ class SimDisk:
     ) -> None:
         self.node = node
         self.image: Image | None = None
-        """None: nothing there, as on a new or a replaced disk."""
+        """The disk contents, or None if the disk is blank."""
         self.place = ""
-        """Which file it is: a copy is another one."""
+        """Simulated identity of the database file. Restoring a file-level copy changes it."""
         self.factor = 1
-        """Commits take this many times longer."""
+        """The multiplier for commit latency."""
         self.is_full = False
         self.room_bytes = AMPLE
-        """Space that is left, as the node sees it."""
+        """The free space that is reported to the node."""
         self.fails_next = False
-        """The next commit fails once, and the one after it would succeed."""
+        """Whether the next commit fails with a transient I/O error."""
         self.has_failed = False
-        """A write has failed since the process started: it may end itself."""
+        """Whether a write has failed since the process started, in which case it is allowed to stop."""
         self.commits = 0
         self.on_trace: Callable[[str], None] | None = None
         self._scheduler = scheduler
@@ -123,31 +123,31 @@ class SimDisk:
         self._foreign = 0
         self._places = 0
         self._planner: Planner | None = None
-        self._first = 1  # number of the oldest row that is kept
+        self._first = 1  # Sequence number of the oldest retained row.
 
     @property
     def identity(self) -> str:
-        """Of the data directory that is there."""
+        """The storage ID of the data directory, or "" if the disk is blank."""
         return "" if self.image is None else self.image.identity
 
     @property
     def format_no(self) -> int:
-        """The same."""
+        """The format version of the data directory."""
         return NEWEST if self.image is None else self.image.format
 
     @property
     def is_busy(self) -> bool:
-        """A commit is under way."""
+        """Whether a commit is in flight."""
         return self._running is not None
 
-    # ---- starting
+    # Startup
 
     def format(self, identity: str) -> None:
-        """The explicit first start: an empty log with this identity."""
+        """Initialize an empty log with the given storage ID."""
         self.restore(Image(identity, {}, Seal(CLUSTER, self.node, identity).seal_last(Last()), None, {}))
 
     def enter_epoch(self, standing: Standing, first: FirstState | None) -> None:
-        """As `paxos_twisted.storage.directory.enter_epoch`. Nobody uses the disk."""
+        """Rewrite the closed disk for a new epoch, like `paxos_twisted.storage.directory.enter_epoch`."""
         assert self.image is not None
         seal = Seal(CLUSTER, self.node, self.image.identity)
         pieces, taken, last = {}, None, Last(seal.unseal_last(self.image.last or b"").seq)
@@ -163,11 +163,11 @@ class SimDisk:
         self.image.format = NEWEST if first is None else first.format
 
     def open(self, owner: Owner) -> Recovered:
-        """Judge what is there, as a start-up does, and take writes from `owner` from now on.
+        """Run crash recovery, then accept writes and report their progress to `observer`.
 
         Raises:
-            StoreMissing: there is nothing.
-            StorageCorrupt: it cannot be told what this node has promised and voted.
+            `StoreMissingError`: The disk is blank.
+            `StorageCorruptError`: The node's promises and votes cannot be reconstructed.
         """
         image = self.image
         if image is None:
@@ -190,16 +190,16 @@ class SimDisk:
         self.has_failed = False
         return recovered
 
-    # ---- what the driver calls
+    # Driver interface
 
     def submit(self, write_no: int, records: Sequence[Record]) -> None:
-        """Write `records`; `Owner.persisted` tells when they are durable."""
+        """Queue `records` for writing. The observer is notified when they are durable."""
         self._queue.append(Write(write_no, records, 0))
         if self._running is None:
             self._begin()
 
     def read_piece(self, slot: Slot, index: int, then: Callable[[bytes | None], None]) -> None:
-        """Read a piece of the durable snapshot; None when it is gone or has rotted."""
+        """Read a chunk of the durable snapshot. The callback receives None if it is missing or corrupt."""
         owner, image, planner = self._owner, self.image, self._planner
         assert owner is not None
         assert image is not None
@@ -214,10 +214,10 @@ class SimDisk:
 
         self._scheduler.after(READ_MS, tell)
 
-    # ---- commits
+    # Commits
 
     def _begin(self) -> None:
-        """Seal what has gathered and start to write it."""
+        """Start a group commit of all queued writes."""
         assert self._planner is not None
         queue, self._queue = self._queue, []
         commit = self._running = Commit(
@@ -229,7 +229,7 @@ class SimDisk:
 
     def _end(self, commit: Commit) -> None:
         if commit is not self._running:
-            return  # the process that wrote it has crashed; what became of it was decided then
+            return  # The process crashed, and the outcome of this commit was chosen then.
         owner = self._owner
         assert owner is not None
         if self.fails_next:
@@ -251,7 +251,7 @@ class SimDisk:
         owner.hand_over(lambda: self._ended(owner, commit.transaction.write_no))
 
     def _ended(self, owner: Owner, write_no: int) -> None:
-        """The process takes note of a commit, and its writer thread goes on with what has gathered."""
+        """Start the next commit if there is work for one, and notify the process of the finished commit."""
         if self._owner is not owner:
             return
         if self._running is None and self._planner is not None and (self._queue or self._planner.has_leftovers):
@@ -282,16 +282,16 @@ class SimDisk:
             self.on_trace(f"node {self.node} wrote {commit.records!r}")
         self._on_durable(self.node, commit.records)
 
-    # ---- crashes
+    # Crashes
 
     def kill(self) -> None:
-        """The process ends; the machine lives. A commit in flight happens or does not; what waited is lost."""
+        """Simulate a process crash. The commit in flight is applied atomically or lost; queued writes are lost."""
         if self._running is not None and self._rng.random() < 0.5 and not self.is_full:
             self._apply(self._running)
         self._close()
 
     def cut_power(self) -> None:
-        """The machine stops. The rows of a commit in flight survive all, partly, some torn, or not at all."""
+        """Simulate a power loss. Any subset of the rows in flight may survive, and some may be torn."""
         if self._running is not None and not self.is_full:
             fate = self._rng.random()
             if fate < 0.3:
@@ -320,10 +320,14 @@ class SimDisk:
         self._running = None
         self._queue.clear()
 
-    # ---- damage
+    # Corruption and disk replacement
 
     def rot(self, rng: random.Random, seq: int | None = None) -> str:
-        """Flip one bit in row `seq`, or in any row, snapshot piece or bridge. Returns what was hit, or ""."""
+        """Flip a bit in row `seq`, or in a random row, snapshot chunk or epoch transition record.
+
+        Returns:
+            A description of the corrupted item, or "" if there is nothing to corrupt.
+        """
         image = self.image
         if image is None:
             return ""
@@ -350,24 +354,24 @@ class SimDisk:
         return repr(target)
 
     def lose(self) -> None:
-        """The disk is replaced by an empty one."""
+        """Replace the disk with a blank one."""
         self.image = None
 
     def backup(self) -> Image:
-        """A copy of what is there."""
+        """Return a copy of the disk contents."""
         assert self.image is not None
         return self.image.copy()
 
     def restore(self, image: Image, *, is_unnoticed: bool = False) -> None:
-        """Somebody puts a copy back. `is_unnoticed`: not the files, but the whole disk as it was."""
+        """Restore a copy of the disk. `keep_file_id` simulates a block-level rollback, which the node cannot detect."""
         self.image = image.copy()
         if not is_unnoticed:
             self._places += 1
             self.place = str(self._places)
 
     def replace_by_foreign(self) -> None:
-        """Somebody puts the data directory in that this node has in another cluster of the same name."""
-        identity = f"foreign {self.node}" + " again" * self._foreign  # two directories never have one name
+        """Replace the data directory with that of the same node in another cluster of the same name."""
+        identity = f"foreign {self.node}" + " again" * self._foreign  # Storage IDs must be unique.
         self._foreign += 1
         self.format(identity)
         assert self.image is not None
@@ -377,23 +381,23 @@ class SimDisk:
         self.image.standing = Seal(CLUSTER, self.node, identity).seal_standing(standing)
 
     def swap(self, other: "SimDisk") -> None:
-        """Somebody mixes two disks up. To be called while nobody uses them."""
+        """Exchange the contents of two closed disks."""
         self.image, other.image = other.image, self.image
 
-    # ---- looking
+    # Inspection
 
     def standing(self) -> Standing:
-        """What the data directory says of itself and of the others."""
+        """Return the node metadata stored on the disk."""
         return Standing() if self.image is None else self.standing_of(self.image)
 
     def standing_of(self, image: Image) -> Standing:
-        """The same of a copy."""
+        """Return the node metadata stored in `image`."""
         if image.standing is None:
             return Standing()
         return Seal(CLUSTER, self.node, image.identity).unseal_standing(image.standing)
 
     def log(self) -> list[tuple[int, LogRecord]]:
-        """The readable rows, for the reports of scenarios and failures."""
+        """Return (sequence number, record) for each row with a valid checksum."""
         image = self.image
         if image is None:
             return []
@@ -406,7 +410,7 @@ class SimDisk:
 
 
 def flip(data: bytes, rng: random.Random) -> bytes:
-    """`data` with one bit changed."""
+    """Return `data` with one random bit flipped."""
     if not data:
         return b"\x01"
     at = int(rng.random() * len(data))

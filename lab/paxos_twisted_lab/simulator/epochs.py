@@ -1,4 +1,4 @@
-"""How a simulated node gets from one epoch to the next. As `paxos_twisted.server.reconfiguration`."""
+"""Epoch transitions of a simulated node, mirroring `paxos_twisted.server.reconfiguration`."""
 
 import random
 from collections.abc import Callable
@@ -25,36 +25,41 @@ if TYPE_CHECKING:
 
 
 LOOK_TICKS = 5
-"""A node that may not take part looks this often whether the members have changed."""
+"""The number of ticks between a non-participating node's checks for a newer epoch."""
 
 
 class SimEpochs:
-    """Of one machine. It applies the seal, follows the log as a learner, or fetches the state of a node ahead."""
+    """Manager of one node's epoch transitions.
+
+    A node reaches a new epoch by applying the reconfiguration, by replicating the log as a learner, or by fetching the
+    state from a node that is already in that epoch.
+    """
 
     def __init__(self, machine: "SimNode", cluster: "Cluster", rng: random.Random) -> None:
         self.is_in_other = False
-        """A peer has not heard of the same members."""
+        """Whether a handshake has revealed a peer in a different epoch."""
         self.learner: SimLearner | None = None
-        """Of a process whose data directory is new."""
+        """The learner, if the process started with a new data directory."""
         self.seals_learned = 0
-        """How often a learner here has followed the log up to a seal that names it."""
+        """The number of times that a learner on this host reached a reconfiguration that made it a member."""
         self._machine = machine
         self._cluster = cluster
         self._rng = rng
         self._looks = 0
-        self._crossing: tuple[int, Action] | None = None  # the write of a bridge, and what follows it
+        # The write number of the epoch transition record, and the action to run once it is durable.
+        self._crossing: tuple[int, Action] | None = None
 
     def end(self) -> None:
-        """The process is gone."""
+        """Discard the in-memory state when the process exits."""
         self.learner = self._crossing = None
 
     def persisted(self, write_no: int) -> None:
-        """Between two epochs, writes up to this number are durable."""
+        """Continue a pending transition once its record is durable."""
         if self._crossing is not None and write_no >= self._crossing[0]:
             self._cluster.scheduler.after(0, self._crossing[1])
 
     def on_sealed(self, seal: Seal) -> None:
-        """The members have changed: this node goes on in the next epoch, as soon as its turn has ended."""
+        """Schedule the switch to the next epoch after the node has applied a reconfiguration."""
         machine = self._machine
         state, driver = machine.state, machine.driver
         assert state is not None
@@ -68,17 +73,17 @@ class SimEpochs:
         first = first_state(state)
         machine.invariants.on_copied(machine.node, state.applied, first.taken.digest)
         standing = self._standing(driver, seal.epoch + 1, seal.members)
-        machine.driver = None  # nobody asks this process anything more
+        machine.driver = None  # Stop delivering input to the old driver.
         standing = driver.participation.go_on(standing)
         self._later(int(self._rng.random() * 20), self._leave_epoch, driver, standing, first, ended, seal.leader)
 
     def _standing(self, driver: Driver, epoch: int, seats: tuple[Seat, ...]) -> Standing:
-        """What this node is in an epoch with these members."""
+        """Build this node's metadata for an epoch with the given members."""
         machine, part = self._machine, driver.participation
         return standing_in(epoch, seats, machine.node, part.identity, part.standing, machine.disk.place)
 
     def _knows(self, format_no: int) -> bool:
-        """Whether the program can go on in a format. If not, it ends, and the operator brings the newer one."""
+        """Return whether the node's release supports a format. If not, stop the node and schedule its upgrade."""
         if format_no > self._machine.version:
             self._machine.driver = None
             self._later(100, self._cluster.operator.change_version, self._machine.node, format_no)
@@ -88,7 +93,7 @@ class SimEpochs:
         self._cluster.scheduler.after(delay_ms, self._if_alive(partial(action, *given)))
 
     def _if_alive(self, action: Action) -> Action:
-        """For later: it happens only if the process of now still runs then."""
+        """Wrap `action` so that it runs only if the current incarnation is still running."""
         machine, incarnation = self._machine, self._machine.incarnation
         return lambda: action() if machine.is_running and machine.incarnation == incarnation else None
 
@@ -109,7 +114,10 @@ class SimEpochs:
         ended: tuple[Ended, ...] = (),
         leader: NodeId = NO_NODE,
     ) -> None:
-        """With a log that begins with `first`, or over a bridge. Unlike a real node it reads its disk again."""
+        """Restart in the new epoch, from `initial_state` or, if that is None, from the epoch transition record.
+
+        Unlike a real node, the simulated node rereads its disk.
+        """
         machine = self._machine
         machine.kill()
         if first is not None:
@@ -120,7 +128,7 @@ class SimEpochs:
             machine.hand_over(partial(arrive, machine.driver, before, leader, int(machine.clock.local_ms())))
 
     def look(self) -> None:
-        """See whether the members have changed without this node."""
+        """Check periodically whether the node has missed a membership change, and catch up if so."""
         self._looks += 1
         driver = self._machine.driver
         if driver is None or self._looks % LOOK_TICKS or (driver.participation.takes_part and not self.is_in_other):
@@ -151,20 +159,21 @@ class SimEpochs:
         other.driver.photograph(take)
 
     def _ahead(self) -> "SimNode | None":
-        """The running node in the newest epoch that this one can ask, if that is newer than its own."""
+        """Return the reachable node in the highest epoch above this node's, or None."""
         machine = self._machine
         reachable = [one for one in self._cluster.nodes.values() if one.epoch > machine.epoch and machine.can_ask(one)]
         return max(reachable, key=lambda other: other.epoch, default=None)
 
     def _learn(self, driver: Driver) -> bool:
-        """Follow the members without a vote. Returns whether this node had a state with which it could."""
+        """Advance the learner, and return whether it already had a state to replicate into."""
         learner = self.learner = self.learner or SimLearner(self._cluster, self._machine)
         if not learner.has_state:
             learner.look()
             return False
         before, identity = driver.participation.standing, driver.participation.identity
         if (ended := learner.follow(identity)) is None:
-            learner.wants_snapshot = learner.draft is None and self._rng.random() < 0.5  # the operator orders it
+            # Simulate an operator request.
+            learner.wants_snapshot = learner.draft is None and self._rng.random() < 0.5
             if pieces := learner.next_pieces():
                 driver.writes.add(*pieces)
             return True

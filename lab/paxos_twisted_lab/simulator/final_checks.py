@@ -1,4 +1,4 @@
-"""The end of every simulated run: all faults are healed, and then everything must hold."""
+"""The final stage of a simulation run: heal all faults, wait for quiescence and check the result."""
 
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -18,11 +18,11 @@ if TYPE_CHECKING:
 
 
 PROBE = Habits(requests=3, think_ms=1, timeout_ms=300)
-"""The client that comes when all is over."""
+"""The workload of the client that verifies availability after healing."""
 
 
 def heal(cluster: "Cluster") -> None:
-    """End all faults and start whatever is down."""
+    """Heal all faults and restart every node that is down."""
     cluster.note(lambda: "everything is healed")
     cluster.is_healed = True
     cluster.network.filter = None
@@ -43,8 +43,11 @@ def heal(cluster: "Cluster") -> None:
 
 
 def come_to_rest(cluster: "Cluster", bound_ms: int) -> int:
-    """LIV: clients begin nothing new. What they have begun must end, and then a new client must be served at once.
-    Returns how long the first of these took."""
+    """Check liveness: requests in flight must complete, and a new client must then be served.
+
+    Returns:
+        The virtual milliseconds until the requests in flight had completed and the nodes had converged.
+    """
     for client in cluster.clients:
         client.stop()
     is_quiet, are_told = partial(_is_quiet, cluster), partial(_have_been_told, cluster)
@@ -56,7 +59,7 @@ def come_to_rest(cluster: "Cluster", bound_ms: int) -> int:
 
 
 def check(cluster: "Cluster") -> None:
-    """DUR, EQ and LIN of a quiet cluster."""
+    """Check the durability, state equality and linearizability of a quiescent cluster."""
     for client in cluster.clients:
         cluster.invariants.check_answers(client.answers)
     states = [cluster.nodes[node].state for node in cluster.live()]
@@ -72,15 +75,18 @@ def check(cluster: "Cluster") -> None:
 
 
 def _is_quiet(cluster: "Cluster") -> bool:
-    """Every request has its outcome, and all live nodes have applied everything that is decided."""
+    """Return whether every request has completed and all live nodes have converged."""
     if not all(client.is_done for client in cluster.clients):
         return False
     return cluster.invariants.is_level(cluster.live())
 
 
 def _have_been_told(cluster: "Cluster") -> bool:
-    """No node waits for ever, and nobody knows why. A copy of a member's directory waits for all members, so also
-    for one that is lost or refuses to start, and says so."""
+    """Return whether every banned node has stopped waiting for permission to join.
+
+    A node restored from a copy needs confirmation from all members, so it may keep waiting while another member is lost
+    or cannot start.
+    """
     lost = set(cluster.members) - set(cluster.live())
     disks = {node: cluster.disk(node) for node in lost & cluster.banned}
     copies = {node for node, disk in disks.items() if disk.image is not None and disk.standing().has_taken_part}
@@ -90,10 +96,10 @@ def _have_been_told(cluster: "Cluster") -> bool:
 
 
 def _contents(table: Parts[Any, Any]) -> bytes:
-    """As snapshots have it: how a replica keeps a row is its own affair."""
+    """Encode a table as snapshots do, so that differences in its in-memory representation are ignored."""
     return msgspec.msgpack.encode([*table.items()])
 
 
 def _tables(state: WatchedState) -> list[Parts[Any, Any]]:
-    """The tables by their own names: `ReplicatedState.tables` may be what is broken."""
+    """List the tables explicitly, because `ReplicatedState.tables` is itself under test."""
     return [state.sessions.table, *state.application.tables(), state.users.table, state.users.keys, state.owners.table]

@@ -1,4 +1,4 @@
-"""One page that lists all rules, and has a film for each."""
+"""An HTML gallery with a recorded counterexample for each safety rule."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
@@ -12,24 +12,24 @@ from paxos_twisted_lab.simulator.swarm import workers
 
 
 class Picture(msgspec.Struct):
-    """A rule, and what comes of it when it is missing."""
+    """A safety rule and the counterexample that results from disabling it."""
 
     engine: str
     name: str
     rule: str
     film: dict[str, Any] | None
-    """None: only a scripted conversation of engines misses this rule, no run of a cluster."""
+    """The packed recording, or None if no cluster run exposes the mutant and only a scripted exchange does."""
     sentences: int = 0
 
 
 def hang(names: Iterable[str], jobs: int) -> Iterator[Picture]:
-    """Make the films of these rules. The same films each time."""
+    """Generate the entries for the named mutants deterministically, using `jobs` processes."""
     with workers(jobs) as pool:
         yield from pool.imap(_picture, names)
 
 
 def page_of(pictures: Sequence[Picture]) -> str:
-    """The page. With #NAME behind its address it plays the film of that rule."""
+    """Render the gallery page. The URL fragment #NAME opens the recording for that mutant."""
     return page_with({"gallery": pictures})
 
 

@@ -1,4 +1,4 @@
-"""The shipped state and time of a replica; what they do is shown to the invariants."""
+"""Subclasses of production components that report their actions to the invariant checker."""
 
 import random
 from collections.abc import Callable
@@ -15,7 +15,7 @@ from paxos_twisted_lab.simulator.invariants import AnyCommand, Invariants, Viola
 
 
 class WatchedState(ReplicatedState):
-    """The shipped replicated state; whatever it applies or installs is shown to the invariants."""
+    """A replicated state that reports applied commands and snapshots to the invariant checker."""
 
     def __init__(
         self,
@@ -31,10 +31,9 @@ class WatchedState(ReplicatedState):
         self._node = node
         self._invariants = invariants
         self.is_serving = False
-        """The start-up is over: a snapshot that is installed now came from a peer."""
+        """Whether startup has finished, after which any installed snapshot comes from a peer."""
 
     def apply(self, slot: Slot, commands: list[AnyCommand]) -> list[Any]:  # type: ignore[override]
-        """As in the base class."""
         results = super().apply(slot, commands)
         counted = self.commands_applied + self.duplicates + self.noops + self.from_snapshot
         if counted != self.applied + 1:
@@ -43,22 +42,20 @@ class WatchedState(ReplicatedState):
         return results
 
     def photograph(self) -> Picture:
-        """As in the base class."""
         self._invariants.on_photograph(self._node, list(self.tables().values()))
         return super().photograph()
 
     def take_over(self, assembly: Assembly) -> None:
-        """As in the base class."""
         super().take_over(assembly)
         self._invariants.on_installed(self._node, assembly.slot, assembly.digest, self.is_serving)
 
 
 STAMP_WRONG_MS = 30_000
-"""What clocks that run fast or slow may add up to in a run."""
+"""The maximum timestamp error that clock drift can explain within one run."""
 
 
 class WatchedTime(ProposerTime):
-    """The shipped one; what the node proposes by itself counts as asked for."""
+    """A proposer clock that checks timestamps and registers the node's own proposals as valid requests."""
 
     def __init__(
         self,
@@ -73,14 +70,12 @@ class WatchedTime(ProposerTime):
         self._invariants = invariants
 
     def stamp(self, command: Command[Any]) -> Proposal:
-        """As in the base class."""
         wrong_ms = self.date() - self._true_ms()
         if abs(wrong_ms) > STAMP_WRONG_MS:
             raise Violation(f"TIME: {command!r} is stamped with a date that is {wrong_ms} ms off")
         return super().stamp(command)
 
     def due(self, now_ms: int, applied: Slot) -> list[Proposal]:
-        """As in the base class."""
         proposals = super().due(now_ms, applied)
         for raw, _ in proposals:
             self._invariants.on_request(raw)

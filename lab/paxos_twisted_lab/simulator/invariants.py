@@ -1,16 +1,16 @@
-"""The invariants of docs/fault-injection.md that hold for every engine, checked from outside after every event.
+"""Engine-independent invariants, checked externally after every event.
 
-Nothing here asks an engine what it believes. The evidence is what leaves a node (messages, replies), what is durable
-(records, as the disk reports them synced), and which commands a replica applies with which results. What an engine
-promises beyond that is checked by its own class, see `paxos_twisted_lab.simulator.adapters`.
+The checks never trust an engine's internal state. They observe the messages and replies that a node sends, the records
+that its disk reports as durable, and the commands that it applies with their results. Engine-specific invariants are in
+`paxos_twisted_lab.simulator.adapters`.
 
-| name | broken when |
+| Invariant | Violated when |
 |--|--|
 | ADU | a replica skips, repeats or reorders slots |
-| VAL | something is applied that no client sent and that is no no-op |
-| XO, EQ | see `paxos_twisted_lab.simulator.model` |
-| SES | an answer for a request that is not applied, or with another request's result |
-| DUR | an answered request is not in the state in the end |
+| VAL | a command other than a no-op is applied although no client sent it |
+| XO, EQ | a replica differs from `paxos_twisted_lab.simulator.model` |
+| SES | a node replies to a request that it has not applied, or with the wrong result |
+| DUR | an acknowledged request is missing from the final state |
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -27,21 +27,21 @@ from paxos_twisted.statemachine.table import Parts
 from paxos_twisted_lab.simulator.model import Model, ModelError
 
 SEAL = msgspec.msgpack.encode(Seal(0, (), NO_SLOT))[:2]
-"""How the bytes of a seal begin, and of nothing that clients send."""
+"""The prefix of an encoded reconfiguration command. No client command starts with it."""
 
 AnyCommand = Command[Any] | Series[Any] | None
-"""What stands in a slot. A series stands in the first one of as many as it has operations."""
+"""The content of a slot. A batch takes one slot per operation and is stored in the first."""
 
 
 _BUNDLE_TAG: Final = Bundle.__struct_config__.tag
 
 
 class Violation(AssertionError):
-    """An invariant is broken. The text begins with its name."""
+    """An invariant was violated. The message starts with the invariant's name."""
 
 
 class NodeView:
-    """What the world knows of one node."""
+    """The externally observed state of one node."""
 
     def __init__(self) -> None:
         self.incarnation = 0
@@ -49,96 +49,99 @@ class NodeView:
         self.snapshot: Slot = NO_SLOT
         """Slot of the durable snapshot."""
         self.installs = 0
-        """Snapshots that came from a peer."""
+        """The number of snapshots installed from peers."""
 
 
 class Invariants:
-    """The evidence so far, and the checks on each new piece of it. All `on_…` methods raise Violation."""
+    """Base class for invariant checkers, which accumulate observations and validate each new one.
+
+    Any `on_*` method may raise `InvariantError`.
+    """
 
     def __init__(self, nodes: Sequence[NodeId], model: Model) -> None:
         self.nodes = tuple(nodes)
         self.quorum_size = len(nodes) // 2 + 1
         self.model = model
         self.requests: set[bytes] = {NOOP}
-        """Every command that a client has sent, as bytes."""
+        """The encoded form of every command that a client has sent."""
         self.unstamped: Callable[[bytes], bytes] | None = None
-        """Takes the time of its proposer out of a command, where the application has such times."""
+        """Removes the proposer's timestamp from a command, or None if the application uses no timestamps."""
         self._muted: dict[NodeId, list[Record]] = {}
         self.is_patient = False
-        """Broken promises between nodes are passed over: only their harm counts."""
+        """Whether to tolerate breaches of protocol rules, so that the run continues to their visible consequences."""
 
     def broken_promise(self, text: str) -> None:
-        """A node has broken a rule. Nobody outside has noticed it yet."""
+        """Raise for a breach of a protocol rule that has had no visible effect yet, unless the checker is lenient."""
         if not self.is_patient:
             raise Violation(text)
 
     def go_on(self, before: "Invariants") -> None:
-        """This is the evidence of the epoch after `before`: what clients have asked for and been told stays."""
+        """Carry the observed client requests over from the checker of the previous epoch."""
         self.requests, self.unstamped = before.requests, before.unstamped
 
     def on_copied(self, node: NodeId, slot: Slot, digest: str) -> None:
-        """The state of `node` is given to others, as a snapshot with this digest."""
+        """Observe that `node` exported its state at `slot` as a snapshot with this digest."""
 
-    # ---- what the subject's class adds
+    # Hooks for engine-specific subclasses
 
     def view(self, node: NodeId) -> NodeView:
-        """What is known of a node."""
+        """Return the observed state of a node."""
         raise NotImplementedError
 
     @property
     def leader_changes(self) -> int:
-        """How often leadership was won, less the first time; 0 for engines without a leader."""
+        """The number of elections won after the first, or 0 for a leaderless engine."""
         return 0
 
     def on_send(self, node: NodeId, message: Any) -> None:
-        """A message leaves `node`."""
+        """Observe a message that `node` sends."""
 
     def on_record(self, node: NodeId, record: Record) -> None:
-        """A record is durable at `node`."""
+        """Observe a record that has become durable on `node`."""
 
     def on_event(self, node: NodeId, event: Event) -> None:
-        """An engine tells a past fact. Only for counting: it is what the engine believes."""
+        """Observe an engine event. Events are self-reported, so use them only for statistics."""
 
     def on_photograph(self, node: NodeId, tables: Sequence[Parts[Any, Any]]) -> None:
-        """A picture of the replica's state as it is now has been begun."""
+        """Observe the start of a snapshot of the replica's current state."""
 
     def on_applied(self, node: NodeId, slot: Slot, commands: Sequence[AnyCommand], results: list[Any]) -> None:
-        """A replica has applied these commands from `slot` on."""
+        """Observe the commands that a replica applied, starting at `slot`."""
         raise NotImplementedError
 
     def on_installed(self, node: NodeId, slot: Slot, digest: str, is_foreign: bool) -> None:
-        """A snapshot of `slot` has replaced the state of this replica. `is_foreign`: not its own one."""
+        """Observe that a snapshot at `slot`, local or received from a peer, replaced the replica's state."""
         raise NotImplementedError
 
     def has_executed(self, node: NodeId, client: int, seq: int) -> bool:
-        """Whether the replica of `node` has applied the first occurrence of this request."""
+        """Return whether `node` has applied the first occurrence of this request."""
         raise NotImplementedError
 
     def is_level(self, nodes: Iterable[NodeId]) -> bool:
-        """Whether these nodes have applied all that anybody has applied."""
+        """Return whether each of `nodes` has applied every command that any node has applied."""
         raise NotImplementedError
 
-    # ---- requests and replies
+    # Requests and replies
 
     def on_frame(self, payload: bytes) -> None:
-        """A client has sent this frame."""
+        """Register the requests in a frame that a client sent."""
         message = msgspec.msgpack.decode(payload) if payload[1] == _BUNDLE_TAG else None
         for raw in (payload,) if message is None else map(msgspec.msgpack.encode, message[1]):
             self.on_request(raw)
 
     def on_request(self, raw: bytes) -> None:
-        """A client has sent this command."""
+        """Register an encoded command as valid to propose."""
         self.requests.add(raw)
 
     def check_sent(self, raw: bytes, where: str) -> None:
-        """VAL: somebody has asked for this."""
+        """Check validity: the command must be a registered request or a reconfiguration."""
         if raw in self.requests or raw.startswith(SEAL):
             return
         if self.unstamped is None or self.unstamped(raw) not in self.requests:
             raise Violation(f"VAL: {where}: no client has sent {raw!r}")
 
     def on_reply(self, node: NodeId, reply: Reply) -> None:
-        """SES: an answer tells the result of that very request, which is applied at this node."""
+        """Check that a reply carries the result of its request, and that `node` has applied that request."""
         if not isinstance(reply, Answer | Answers):
             return
         told = result_of(reply)
@@ -155,46 +158,46 @@ class Invariants:
             )
 
     def on_read(self, node: NodeId, slot: Slot, op: Any, client: int, result: Any) -> None:
-        """XO: a read that took no slot was answered after `slot`."""
+        """Check the result of a read that bypassed the log and was served from the state at `slot`."""
         try:
             self.model.check_read(slot, op, client, result)
         except ModelError as error:
             raise Violation(f"{error} (node {node})") from error
 
-    # ---- the disk
+    # Durability
 
     def mute(self, node: NodeId) -> None:
-        """The disk of `node` was replaced. What it does means nothing as long as nobody listens to it."""
+        """Defer the checks on a node whose disk was replaced, since it is harmless while no peer accepts it."""
         self._muted[node] = []
 
     def is_muted(self, node: NodeId) -> bool:
-        """Whether nobody has listened to `node` since its disk was replaced."""
+        """Return whether the node has reached no peer since its disk was replaced."""
         return node in self._muted
 
     def unmute(self, node: NodeId) -> None:
-        """Somebody listens to it again: now its new disk must fit what the old one promised."""
+        """Resume checking a node that reached a peer. Its new disk must now honor the promises on the old one."""
         self.on_durable(node, self._muted.pop(node))
 
     def on_durable(self, node: NodeId, records: Sequence[Record]) -> None:
-        """Records that a crash cannot take back any more."""
+        """Observe records that will survive a crash."""
         if node in self._muted:
             self._muted[node].extend(records)
             return
         for record in records:
             self.on_record(node, record)
 
-    # ---- applying
+    # Process lifecycle
 
     def on_started(self, node: NodeId, incarnation: int) -> None:
-        """The process has started; its state is empty until `on_installed` or `on_applied`."""
+        """Observe a process start. Its state is empty until `on_installed` or `on_applied` is called."""
         view = self.view(node)
         view.incarnation = incarnation
         view.applied = NO_SLOT
 
-    # ---- the end
+    # Final checks
 
     def check_answers(self, answers: Sequence[tuple[int, int, Any]]) -> None:
-        """DUR: what a client was told as done is in the state of all, with that result."""
+        """Check durability: every acknowledged request must have taken effect with the result that the client saw."""
         for client, seq, result in answers:
             first = self.model.effect(client, seq, result)
             if first is None or first[1] != result:
@@ -202,53 +205,50 @@ class Invariants:
 
 
 class LogInvariants(Invariants):
-    """Of engines with one log: all replicas apply the same commands in the same slots, in order."""
+    """Invariants of engines with a totally ordered log, in which all replicas apply the same command per slot."""
 
     def __init__(self, nodes: Sequence[NodeId], model: Model) -> None:
         super().__init__(nodes, model)
         self.views: dict[NodeId, NodeView] = {node: NodeView() for node in nodes}
         self.digests: dict[Slot, str] = {}
         self.commands: list[AnyCommand] = []
-        """What was applied, by slot."""
+        """The applied commands, indexed by slot."""
 
     def go_on(self, before: Invariants) -> None:
-        """As in the base class: the log goes on."""
+        """Carry the requests, log and state hashes over from the previous epoch."""
         super().go_on(before)
         assert isinstance(before, LogInvariants)
         self.commands, self.digests = before.commands, before.digests
 
     def view(self, node: NodeId) -> NodeView:
-        """As in the base class."""
         return self.views[node]
 
     def has_executed(self, node: NodeId, client: int, seq: int) -> bool:
-        """The replica has applied the slot."""
         first = self.model.first.get((client, seq))
         return first is not None and first[0] <= self.view(node).applied
 
     def is_level(self, nodes: Iterable[NodeId]) -> bool:
-        """All have applied the last slot."""
         last = len(self.model.results) - 1
         return all(self.view(node).applied == last for node in nodes)
 
     def check_first(self, node: NodeId, slot: Slot, command: AnyCommand) -> None:
-        """`node` is the first to apply `slot`: may anybody?"""
+        """Check that `command` is decided in `slot`, which `node` is the first to apply."""
         raise NotImplementedError
 
     def on_record(self, node: NodeId, record: Record) -> None:
-        """EQ for snapshots."""
+        """Track durable snapshots and check their state hashes."""
         if type(record) is SnapshotTaken:
             view = self.view(node)
-            view.snapshot = max(view.snapshot, record.slot)  # storage keeps no older one than it has
+            view.snapshot = max(view.snapshot, record.slot)  # Storage keeps only the latest snapshot.
             self.on_copied(node, record.slot, record.digest)
 
     def on_copied(self, node: NodeId, slot: Slot, digest: str) -> None:
-        """EQ."""
+        """Check that all snapshots at a slot have the same state hash."""
         if self.digests.setdefault(slot, digest) != digest:
             raise Violation(f"EQ: node {node} has another state hash after slot {slot} than others had")
 
     def on_installed(self, node: NodeId, slot: Slot, digest: str, is_foreign: bool) -> None:
-        """ADU and EQ."""
+        """Check that an installed snapshot does not move the replica backward and has the right state hash."""
         view = self.view(node)
         if slot < view.applied:
             raise Violation(f"ADU: node {node} goes back from slot {view.applied} to a snapshot of slot {slot}")
@@ -261,7 +261,7 @@ class LogInvariants(Invariants):
             view.installs += 1
 
     def on_applied(self, node: NodeId, slot: Slot, commands: Sequence[AnyCommand], results: list[Any]) -> None:
-        """AGR, ADU, XO and EQ."""
+        """Check agreement, apply order, exactly-once execution and state equality."""
         view = self.view(node)
         if slot != view.applied + 1:
             raise Violation(f"ADU: node {node} applies slot {slot} after {view.applied}")
@@ -284,10 +284,10 @@ class LogInvariants(Invariants):
 
 
 def result_of(reply: Answer[Any] | Answers[Any]) -> Any:
-    """What the request was told, as the model has it: of a series, the encoded list of its results."""
+    """Return a reply's result in the reference model's form, which for a batch is an encoded list."""
     return reply.result if isinstance(reply, Answer) else bytes(cast(msgspec.Raw, reply.result))
 
 
 def encoded(command: AnyCommand) -> bytes:
-    """The bytes of a command, as clients and nodes encode it."""
+    """Encode a command as clients and nodes do."""
     return NOOP if command is None else msgspec.msgpack.encode(command)

@@ -1,4 +1,4 @@
-"""The shipped learner on a simulated machine. In place of the pages of other nodes it asks their drivers."""
+"""The production learner, adapted to call simulated nodes directly instead of over HTTP."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class Pages:
-    """What `asker` gets from the admin port of a node. As `paxos_twisted.server.web.admin_api`."""
+    """An in-memory substitute for the admin API of `node`, as reachable from `caller`."""
 
     def __init__(self, cluster: "Cluster", asker: "SimNode", node: NodeId) -> None:
         self.node = node
@@ -29,13 +29,13 @@ class Pages:
         self._asker = asker
 
     def with_timeout(self, timeout_s: float) -> "Pages":
-        """Answers come at once, or never."""
+        """Ignore the timeout, because simulated requests succeed or fail immediately."""
         del timeout_s
         return self
 
     @contextmanager
     def long_order(self, name: str, order: dict[str, Any]) -> Iterator[BytesIO]:
-        """A backup, or a passage of the log."""
+        """Serve a request for a backup or a log segment."""
         machine = self._cluster.nodes[self.node]
         driver = machine.driver
         if driver is None or not self._asker.can_ask(machine):
@@ -50,7 +50,7 @@ class Pages:
 
 
 class SimLearner(Learner):
-    """Of one process."""
+    """The learner of one simulated process."""
 
     def __init__(self, cluster: "Cluster", machine: "SimNode") -> None:
         engine, application = cluster.subject.name, cluster.workload.name
@@ -68,7 +68,7 @@ class SimLearner(Learner):
         return self._cluster.empty_state(head.format)
 
     def look(self) -> None:
-        """Fetch the state, if somebody serves. It follows no format of the pretended next version."""
+        """Fetch the state from a serving node, if any. Nodes in the hypothetical next format are skipped."""
         cluster = self._cluster
         statuses = [
             NodeStatus(
@@ -82,7 +82,7 @@ class SimLearner(Learner):
             for other in cluster.nodes.values()
             if other.driver is not None and self._machine.can_ask(other) and other.disk.format_no == NEWEST
         ]
-        self._fetched_s = float("-inf")  # its pause is one of the real clock
+        self._fetched_s = float("-inf")  # Disable the retry delay, which uses the real clock.
         self.begin(statuses, self._machine.disk.identity)
         if self.has_state:
             cluster.tell(self._machine.node, "has fetched the state, and follows as a learner")

@@ -1,9 +1,8 @@
-"""Linearizability by witness: the decided log is the order, so only real time is left to check.
+"""A linearizability check that uses the decided log as the witness order.
 
-The results are checked against the log by `paxos_twisted_lab.simulator.model`. What remains is that a request takes
-effect between its call and its answer: in a slot above those of all requests that were answered before it was called.
-This costs a few microseconds a request; the general search of `paxos_twisted.checker` needs no witness and is run on
-top now and then.
+`paxos_twisted_lab.simulator.model` checks results against the log, so only real-time order remains: each request must
+take effect in a later slot than every request that completed before it was invoked. This costs a few microseconds per
+request. The general search in `paxos_twisted.checker` needs no witness and also runs on a sample of seeds.
 """
 
 from bisect import bisect_left
@@ -23,19 +22,19 @@ from paxos_twisted_lab.simulator.model import Model
 
 
 def check_order(history: History[Any, Any], model: Model, slowest_rate: float = 1.0) -> None:
-    """LIN: the order of the log respects real time, and what "certainly failed" has no effect.
+    """Check that the log order respects real time and that rejected requests had no effect.
 
     Args:
-        history: what the clients saw.
-        model: which request took effect where, with which result.
-        slowest_rate: of the clocks by which nodes have measured how old their states are.
+        history: The operations that clients observed.
+        model: The slot and result of each request.
+        slowest_rate: The lowest rate of any clock that a node used to measure staleness.
 
     Raises:
-        Violation: it does not.
+        InvariantError: The log is not a valid linearization of the history.
     """
-    answered: Slot = NO_SLOT  # the highest slot of a request whose answer has been given
-    steps: list[tuple[int, Slot]] = []  # when it grew (ns)
-    called: dict[tuple[int, int], Slot] = {}  # what was answered when a request was called
+    answered: Slot = NO_SLOT  # The highest slot of any completed request.
+    steps: list[tuple[int, Slot]] = []  # (time in ns, slot) for each advance of `acked_slot`.
+    called: dict[tuple[int, int], Slot] = {}  # The value of `acked_slot` when each request was invoked.
     for event in history.events():
         operation = history.operations[event if event >= 0 else ~event]
         key = operation.client, operation.seq
@@ -70,7 +69,7 @@ def check_order(history: History[Any, Any], model: Model, slowest_rate: float = 
 
 
 def _check_old_reads(steps: list[tuple[int, Slot]], model: Model, slowest_rate: float) -> None:
-    """LIN for reads that may be old: they have what was answered as long ago as they say."""
+    """Check that each stale read reflects every request acknowledged before its staleness bound."""
     for time_ms, age_ms, slot in model.old_reads:
         since_ns = int((time_ms - age_ms / slowest_rate) * 1_000_000)
         place = bisect_left(steps, (since_ns, NO_SLOT))
@@ -82,9 +81,9 @@ def _check_old_reads(steps: list[tuple[int, Slot]], model: Model, slowest_rate: 
 
 
 def parts_of_series(history: History[Any, Any], series_type: type[Packed] | None) -> History[Any, Any]:
-    """The same history with a request of its own for each operation of a series, as the search takes them.
+    """Return the history with each batch split into one request per operation, as the search requires.
 
-    They are called together and end together. That nothing comes between them is left to the model.
+    The operations share the batch's invocation and completion times. The reference model checks their atomicity.
     """
     if series_type is None:
         return history
@@ -108,14 +107,14 @@ def parts_of_series(history: History[Any, Any], series_type: type[Packed] | None
 
 
 SEARCH_STEPS = 100_000
-"""A history that needs more is left to the witness: usually a few hundred steps are enough."""
+"""The step limit of the search. A few hundred steps usually suffice."""
 
 
 def search_order(history: History[Any, Any], model: CheckModel[Any, Any], steps: int = SEARCH_STEPS) -> None:
-    """LIN without a witness: some order explains all answers.
+    """Search for any order of the requests that explains all replies.
 
     Raises:
-        Violation: there is none. (A search that gives up proves nothing and raises nothing.)
+        InvariantError: No such order exists. An inconclusive search does not raise.
     """
     verdict = check_linearizable(model, history, steps)
     if verdict.outcome is Outcome.VIOLATION:

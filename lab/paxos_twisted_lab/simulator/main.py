@@ -1,4 +1,4 @@
-"""`paxossim`: the simulator's command line."""
+"""The `paxossim` command-line interface."""
 
 import random
 import secrets
@@ -33,10 +33,10 @@ from paxos_twisted_lab.simulator.swarm import Run, Summary, World, draw_plan, ru
 from paxos_twisted_lab.simulator.trace import Trace
 
 FAILED = 3
-"""Exit code: a property is violated."""
+"""The exit code for an invariant violation or an undetected mutant."""
 
 OWN_SEEDS = 100
-"""Clusters that somebody's own role must stand. About half a minute."""
+"""The number of runs that custom roles must pass, which takes about 30 seconds."""
 
 TAUGHT = (
     "phase1-minority",
@@ -46,11 +46,11 @@ TAUGHT = (
     "learner-minority",
     "restart-forgets-votes",
 )
-"""Rules of Multi-Paxos that everybody should know, and whose absence one recognises in a short run."""
+"""The mutants of the core Multi-Paxos rules. Each has a short counterexample that is suitable for teaching."""
 
 
 def _world_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """What is simulated."""
+    """Add the options that select the engine, application and cluster size."""
     for option in (
         click.option(
             "--nodes",
@@ -89,12 +89,12 @@ Exit codes:
 )
 @click.pass_context
 def cli(context: click.Context, own: Path | None) -> None:
-    """Simulate whole clusters in one process, in virtual time.
+    """Run deterministic cluster simulations in virtual time.
 
     \b
-      paxossim swarm --seeds 10           try ten random clusters
-      paxossim replay 7 --trace           read what happens in one of them
-      paxossim mutants any-vrnd           break a rule, and see the harm
+      paxossim swarm --seeds 10           run ten randomized simulations
+      paxossim replay 7 --trace           print the message trace of one run
+      paxossim mutants any-vrnd           disable a rule and show a counterexample
     """
     if own is None:
         if context.invoked_subcommand is None:
@@ -110,8 +110,8 @@ def cli(context: click.Context, own: Path | None) -> None:
 
 
 def _try_own(own: Path, mutant: Mutant) -> NoReturn:
-    """Simulate clusters with roles of somebody's own until something goes wrong, and show it."""
-    # A hunt leaves out the life of a cluster, and `replay` does not: only without one do both run the same.
+    """Run simulations with custom roles, print the first violation if there is one, and exit."""
+    # Mutant runs disable maintenance operations but `replay` does not, so use only seeds that have none.
     seeds = islice((seed for seed in count() if not draw_plan(seed).has_life), OWN_SEEDS)
     found = next(filter(None, (hunt(mutant, seed, 1) for seed in seeds)), None)
     if found is None:
@@ -134,7 +134,7 @@ def _try_own(own: Path, mutant: Mutant) -> NoReturn:
 @click.option("--failures", default=5, show_default=True, type=click.IntRange(1), help="Stop after so many failures.")
 @_world_options
 def swarm(seeds: int, start: int, jobs: int, failures: int, engine: str, application: str, nodes: str) -> None:
-    """Run many random clusters, loads and faults."""
+    """Run randomized simulations with fault injection."""
     world = World(engine, application, int(nodes))
     shown = 0.0
 
@@ -172,7 +172,7 @@ def replay(
     nodes: str,
     **only: str,
 ) -> None:
-    """Repeat one run of the swarm."""
+    """Replay the swarm run with the given seed."""
     world = World(engine, application, int(nodes))
     screen = Screen(range(1, draw_plan(seed, world).nodes + 1), wanted(**only))
     teller = _teller(screen) if is_told or any(only.values()) else None
@@ -180,7 +180,7 @@ def replay(
     run = run_seed(seed, trace, world=world)
     if film is not None:
         recorder = Recorder(f"seed {seed}")
-        run_seed(seed, Trace(film=recorder), world=world)  # a run is either told or filmed
+        run_seed(seed, Trace(film=recorder), world=world)  # A run cannot be traced and recorded at once.
         film.write_text(recorder.film().page(), encoding="utf-8")
         click.echo(f"{film}: the run as a film. Open it in a browser.")
     if run.error and not is_raw:
@@ -202,7 +202,7 @@ def replay(
 @click.option("--start", default=0, show_default=True, help="First seed.")
 @click.option("--trace", "is_told", is_flag=True, help="Tell each run in sentences, as `paxosctl watch` does.")
 def scenario(name: str | None, seeds: int, start: int, is_told: bool) -> None:
-    """Run a named scenario, or all of them."""
+    """Run the scenario NAME, or all scenarios."""
     if name is not None and name not in SCENARIOS:
         raise click.UsageError(f"there is no scenario {name!r}; there are: {', '.join(SCENARIOS)}")
     failed = 0
@@ -227,10 +227,10 @@ def scenario(name: str | None, seeds: int, start: int, is_told: bool) -> None:
 @click.argument("file", type=click.Path(path_type=Path), default="film.html")
 @click.option("--scenario", "name", default="failover", show_default=True, help="What happens.")
 def film(file: Path, name: str) -> None:
-    """Write a page that plays a scenario.
+    """Record a scenario as an HTML replay.
 
-    Open it in a browser. It plays forwards and backwards; click on a message to see what led to it. For a run of the
-    swarm: `paxossim replay SEED --film FILE`.
+    Open FILE in a browser to play the run in either direction, and click a message to see its causes. To record a swarm
+    run, use `paxossim replay SEED --record FILE`.
     """
     if name not in SCENARIOS:
         raise click.UsageError(f"there is no scenario {name!r}; there are: {', '.join(SCENARIOS)}")
@@ -248,9 +248,10 @@ def film(file: Path, name: str) -> None:
 @click.option("--all", "is_all", is_flag=True, help="Switch off all rules, one after the other.")
 @click.option("--film", type=click.Path(path_type=Path), help="Write a page that plays the run. For one rule.")
 def mutants(names: tuple[str, ...], engine: str | None, is_all: bool, film: Path | None) -> None:
-    """List the safety rules, or switch off those that are named. The first ones are those that everybody should know.
+    """List the safety rules, or disable some to test them.
 
-    Then clusters are simulated until something goes wrong. For a named rule, the shortest run that was found is told.
+    The core rules are listed first. For each RULE, simulations run without it until an invariant is violated, and the
+    shortest counterexample found is printed.
     """
     if unknown := set(names) - MUTANTS.keys():
         raise click.UsageError(f"there is no rule {min(unknown)!r}; without a name this lists them")
@@ -287,9 +288,9 @@ def mutants(names: tuple[str, ...], engine: str | None, is_all: bool, film: Path
 @click.option("--runs", default=4, show_default=True, type=click.IntRange(1, len(TAUGHT)), help="Number of questions.")
 @click.option("--seed", type=int, help="The same sheet again.")
 def exercise(runs: int, seed: int | None) -> None:
-    """Print an exercise sheet: which rule is switched off?
+    """Print an exercise sheet on the Paxos safety rules.
 
-    Each question is a short run without one of six rules. The solution goes to standard error.
+    Each question is a short trace in which one of six rules is disabled. The solution is printed to standard error.
     """
     seed = secrets.randbelow(10**6) if seed is None else seed
     rng = random.Random(seed)
@@ -314,10 +315,10 @@ def exercise(runs: int, seed: int | None) -> None:
 @click.option("--engine", type=click.Choice(sorted(SUBJECTS)), help="Only rules of this engine.")
 @click.option("--jobs", default=2, show_default=True, type=click.IntRange(1, 64), help="Processes.")
 def gallery(file: Path, engine: str | None, jobs: int) -> None:
-    """Write a page with a film for each safety rule.
+    """Write an HTML gallery of counterexamples.
 
-    Each film is the shortest run that was found in which the missing rule does harm. All take five minutes of
-    processor time.
+    For each safety rule, it replays the shortest run found that fails without the rule. The full gallery takes about
+    five minutes of CPU time.
     """
     names = [one.name for one in _rules() if engine in (None, one.engine)]
     pictures = []
@@ -330,12 +331,12 @@ def gallery(file: Path, engine: str | None, jobs: int) -> None:
 
 
 def _rules() -> list[Mutant]:
-    """First those that everybody should know."""
+    """Return all mutants, starting with the core rules and then the other Multi-Paxos rules."""
     return sorted(MUTANTS.values(), key=lambda one: (one.name not in TAUGHT, one.engine != MultiPaxosSubject.name))
 
 
 def _tell(harm: Harm, film: Path | None) -> None:
-    """How it came to that: line by line, or in the sentences of a film."""
+    """Print a counterexample, and write its HTML replay if `record_path` is set."""
     if film is None:
         Screen(harm.recorder.film().nodes).show(harm.lines)
         click.echo(f"\n✗ {harm.end}")
@@ -348,12 +349,12 @@ def _tell(harm: Harm, film: Path | None) -> None:
 
 
 def _teller(screen: Screen) -> Callable[[Line], None]:
-    """Shows the lines as they come."""
+    """Return a callback that prints each trace line immediately."""
     return lambda line: screen.show((line,))
 
 
 def _replay(seed: int, world: World) -> str:
-    """The command that tells a run."""
+    """Return the command line that replays a seed with tracing."""
     own = click.get_current_context().find_root().params["own"]
     program = "paxossim" if own is None else f"paxossim --with {own}"
     return f"{program} replay {seed}{world.options()} --trace"
@@ -361,7 +362,7 @@ def _replay(seed: int, world: World) -> str:
 
 @standard_streams()
 def main() -> None:
-    """The console script."""
+    """Run `paxossim`."""
     cli.main(prog_name="paxossim")
 
 

@@ -1,4 +1,4 @@
-"""Who the members of a simulated cluster are, epoch by epoch, as an observer of all nodes knows it."""
+"""The global view of a simulated cluster's membership across epochs."""
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
@@ -13,25 +13,29 @@ if TYPE_CHECKING:
 
 
 class Membership:
-    """Each seal ends an epoch. All nodes must apply the same one, and only whom it names may take part afterwards."""
+    """Checker for membership changes.
+
+    A reconfiguration ends each epoch. All nodes must apply the same one, and only the members that it names may
+    participate in the next epoch.
+    """
 
     def __init__(self, cluster: "Cluster") -> None:
         self.epochs = [cluster.invariants]
-        """Of each epoch the evidence. What clients have asked for and were told is the same in all."""
+        """The invariant checker of each epoch. They share the set of client requests and the reference model."""
         self.seals: list[Seal] = []
-        """What has ended each epoch."""
+        """The reconfiguration that ended each past epoch."""
         self.wishes: list[Sequence[NodeId]] = []
-        """The members that were asked for in the newest epoch: each of these may still be decided."""
-        self._arrived: set[str] = set()  # the data directories that have got to the newest epoch
+        """The memberships requested in the current epoch, any of which may still be decided."""
+        self._arrived: set[str] = set()  # Storage IDs that have entered the current epoch.
         self._cluster = cluster
 
     @property
     def epoch(self) -> int:
-        """The newest one."""
+        """The current epoch number."""
         return len(self.seals)
 
     def on_sealed(self, seal: Seal) -> None:
-        """A replica has applied a seal."""
+        """Start the next epoch, or check that a replica applied the same reconfiguration as the others."""
         cluster = self._cluster
         if seal.epoch == self.epoch:
             cluster.note(lambda: f"epoch {seal.epoch + 1} begins: {seal!r}")
@@ -52,7 +56,7 @@ class Membership:
             raise Violation(f"AGR: epoch {seal.epoch} ends with two different seals, for the nodes {one} and {other}")
 
     def entered(self, node: NodeId, standing: Standing, slot: Slot) -> None:
-        """The disk of a node is in another epoch, and has the state after this slot."""
+        """Observe that a node has durably entered an epoch with the state at `slot`."""
         cluster = self._cluster
         cluster.note(lambda: f"node {node} enters epoch {standing.epoch}")
         if standing.epoch == self.epoch:
@@ -65,7 +69,7 @@ class Membership:
             cluster.banned.discard(node)
 
     def is_changing(self) -> bool:
-        """Whether the members have changed, and `paxosctl members` would not yet say that it is done."""
+        """Return whether a membership change is decided but not yet complete by the criterion of `paxosctl member`."""
         if not self.seals:
             return False
         return not has_taken_over([seat.identity for seat in self.seals[-1].members], self._arrived)

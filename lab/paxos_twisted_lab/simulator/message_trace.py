@@ -1,4 +1,4 @@
-"""A simulated run in the sentences in which `paxosctl watch` tells a live one."""
+"""Message traces of simulation runs, in the format of `paxosctl watch`."""
 
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class Story:
-    """Tells what all nodes say, decide and go through, and what is done to them."""
+    """Producer of trace lines for the messages, decisions, events and faults of all simulated nodes."""
 
     def __init__(self, cluster: "Cluster", tell: Callable[[Line], object]) -> None:
         self._tell = tell
@@ -24,34 +24,34 @@ class Story:
             return cluster.scheduler.now_ms * 1_000_000
 
         self._now_ns = now_ns
-        # No node's own state: it only knows how commands are read.
+        # This state is used only to decode and describe commands.
         self._is_ordered = cluster.subject.has_leader
         state = ReplicatedState(cluster.workload.application(), 1, is_ordered=self._is_ordered)
         self._narrators = {node: Narrator(node, state, now_ns, tell) for node in cluster.ids}
 
     def sent(self, node: NodeId, receivers: tuple[NodeId, ...], message: Any) -> None:
-        """A message leaves."""
+        """Trace an outgoing message."""
         self._narrators[node].sent(receivers, message)
 
     def applied(self, node: NodeId, slot: Slot, commands: Sequence[Any]) -> None:
-        """Commands were decided, and are applied."""
+        """Trace applied commands, if the engine has a totally ordered log."""
         if self._is_ordered:
             self._narrators[node].applied(slot, commands)
 
     def happened(self, node: NodeId, event: Event) -> None:
-        """An engine tells something."""
+        """Trace an engine event."""
         happening = happening_of(event)
         if happening is not None:
             self._narrators[node].happened(happening)
 
     def linked(self, node: NodeId, peer: NodeId, state: str) -> None:
-        """The stream to a peer has changed."""
+        """Trace a link state change."""
         self._narrators[node].happened(Happening(0, f"link_{state}", peer))
 
     def struck(self, node: NodeId, what: str, kind: str = FAULT) -> None:
-        """Something is done to a node."""
+        """Trace a fault or an operator action."""
         self._tell(Line(self._now_ns(), node, kind, what))
 
     def read(self, node: NodeId, slot: Slot, *names: str) -> None:
-        """A read is answered. `names`: what a violation would call it."""
+        """Trace a served read. `names` are the labels by which a violation can refer to it."""
         self._tell(Line(self._now_ns(), node, READ, f"answers a read with its state after slot {slot}", clients=names))

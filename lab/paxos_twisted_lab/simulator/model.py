@@ -1,9 +1,8 @@
-"""What the cluster should say, worked out a second time by the plainest possible code.
+"""A minimal reference model that computes the results that the cluster should return.
 
-The commands are executed once, in the order in which somebody executed them first, by a state machine of the same kind
-that nobody replicates: without engine, sessions, snapshots, and anything undone. Nothing is shared with
-`statemachine/sessions.py`. Whether an application keeps its own rules is judged by those of the checker, which are
-written down apart from it (`rules` in its folder): here by `search_order`, and in the tests of applications.
+It executes each command once, in order of first execution, on an unreplicated instance of the application with no
+engine, sessions, snapshots or rollback. It shares no code with `statemachine/sessions.py`. The application's own logic
+is verified separately against its checker model, by `search_order` and in the application's tests.
 """
 
 from collections.abc import Iterable
@@ -20,39 +19,39 @@ from paxos_twisted.statemachine.users import ALL, SPEAK_AS, covers, user_of
 
 
 class ModelError(AssertionError):
-    """A replica differs from what the order of the commands demands."""
+    """A replica's result or state differs from the reference model."""
 
 
 class Model:
-    """The commands in the order in which they were executed first, and what each was told."""
+    """The expected state and results for the commands, in order of first execution."""
 
     def __init__(self, application: Application) -> None:
-        """`application`: a new one, for nobody else."""
+        """Create a model that has exclusive use of a fresh `application`."""
         self.application = application
         self.first: dict[tuple[int, int], tuple[Slot, Any]] = {}
-        """(client, seq) -> where it changed the state, and what it was told: of a series, the encoded list."""
+        """Maps (client, seq) to the slot and result of its first execution. A batch's result is an encoded list."""
         self.rereads: dict[tuple[int, int], list[tuple[Slot, Any]]] = {}
-        """(client, seq) of reads that were executed again -> where, and with which results."""
+        """Maps (client, seq) of a logged read to the slot and result of each repeated execution."""
         self.reads: dict[tuple[int, int], list[tuple[Slot, Any]]] = {}
-        """(client, seq) of reads that took no slot -> up to which one the replica had applied all, and the result."""
+        """Maps (client, seq) of a read that bypassed the log to the applied slot and result of each execution."""
         self.old_reads: list[tuple[int, int, Slot]] = []
-        """Of those that may be old: when they came, what they might lack (both in ms), and the same slot."""
+        """(arrival time in ms, maximum staleness in ms, applied slot) for each stale read."""
         self.results: list[Any] = []
-        """What the command of each place was told; None for a no-op."""
+        """The result of each slot, or None for a no-op."""
         self.refused_reasons: dict[tuple[int, int], str] = {}
-        """Requests that the session table refused, at least once, and why."""
+        """The latest rejection reason of each request that the replicated state rejected."""
         self._read_types = application.read_types
         self._rights: list[tuple[str, ...]] = [(ALL,)]
-        """Of each user who has ever been there, by number."""
+        """The permissions of every user ever created, indexed by user ID."""
         self._names: dict[str, int] = {}
-        """Who is there now."""
+        """The IDs of the current users, by name."""
         self._forbidden: set[tuple[int, int]] = set()
 
     def check(self, slot: Slot, command: Command[Any] | Series[Any] | Own | None, result: Any) -> None:
-        """Compare a replica's `result` for `slot` with the model; the first replica there moves the model on.
+        """Compare a replica's result with the model. The first replica to reach a slot advances the model.
 
         Raises:
-            ModelError: XO or EQ is broken; the text says how.
+            ModelError: Exactly-once execution, authorization or state equality is violated.
         """
         results = self.results
         if slot < len(results):
@@ -91,7 +90,7 @@ class Model:
         if (is_kept and key in self._forbidden) or not self._may(command.client, ops):
             raise ModelError(f"XO: in slot {slot} a user does what he has no right to [{command!r}: {result!r}]")
         execute = self._execute
-        if isinstance(command, Series):  # all of it here, whatever the slots behind this one hold
+        if isinstance(command, Series):  # The whole batch executes in its first slot.
             expected = msgspec.msgpack.encode([command.ops.brief(execute(op, command.client)) for op in command.ops])
         else:
             expected = execute(command.op, command.client)
@@ -128,10 +127,10 @@ class Model:
         return all(any(covers(right, need) for right in self._rights[number]) for need in needed)
 
     def check_read(self, slot: Slot, op: Any, client: int, result: Any) -> None:
-        """Compare the result of a read after `slot`, if that is where the model stands, too.
+        """Check the result of a read served at `slot`, if that is also the model's latest slot.
 
         Raises:
-            ModelError: it differs.
+            ModelError: The result is wrong, or the user lacks permission.
         """
         if slot == len(self.results) - 1 and not is_refusal(result):
             expected = self._execute(op, client)
@@ -141,10 +140,10 @@ class Model:
                 )
 
     def check_state(self, replica: Application) -> None:
-        """EQ: a replica that has executed everything holds the same rows.
+        """Check that a fully caught-up replica has the same rows as the model.
 
         Raises:
-            ModelError: it does not.
+            ModelError: A table differs.
         """
         for own, table in zip(self.application.tables(), replica.tables(), strict=True):
             wanted, held = dict(own.items()), dict(table.items())
@@ -152,8 +151,10 @@ class Model:
                 raise ModelError(f"EQ: {own.name}: {sorted(held.items())} instead of {sorted(wanted.items())}")
 
     def effect(self, client: int, seq: int, result: Any) -> tuple[Slot, Any] | None:
-        """Where a request had its effect, and its result: of a read that was executed several times, the first time
-        that gave `result`."""
+        """Return the slot and result of a request's execution, or None if it had none.
+
+        For a read that was executed repeatedly, return the earliest execution that produced `result`.
+        """
         if (client, seq) in self.reads:
             return min((one for one in self.reads[client, seq] if one[1] == result), key=itemgetter(0), default=None)
         first = self.first.get((client, seq))

@@ -1,8 +1,8 @@
-"""The shipped code with one safety rule switched off, to see whether the simulator notices.
+"""Mutation testing: disable one safety rule in the production code and check that the simulator detects it.
 
-Each mutant patches a method of the shipped classes in this process, and nothing else. It is caught when some seed, run
-under it, breaks an invariant. A checker that no mutant ever wakes is no checker; a rule that can be switched off
-without being noticed is not tested. The mutants themselves are in `paxos_twisted_lab.simulator.mutants`.
+A mutant patches production classes in the current process. It is caught when a run violates an invariant. A surviving
+mutant reveals an ineffective checker or an untested rule. The mutants are defined in
+`paxos_twisted_lab.simulator.mutants`.
 """
 
 from collections.abc import Callable, Iterator
@@ -24,30 +24,29 @@ Patch = Callable[[Callable[[Any, str, Any], None]], None]
 
 
 class Mutant(msgspec.Struct, frozen=True):
-    """One rule, and how to switch it off."""
+    """A safety rule and the patch that disables it."""
 
     name: str
     rule: str
-    """What the shipped code does, in one sentence."""
+    """A one-sentence statement of the rule."""
     patch: Patch
-    """Is called with `set(owner, name, value)`. Its docstring tells beginners what nodes do instead: a film begins
-    with that."""
+    """Called with a `setattr`-like function. Its docstring describes the faulty behavior at the start of a replay."""
     seeds_max: int = 40
-    """Seeds after which it must have been caught."""
+    """The number of seeds within which the mutant must be caught."""
     stress: str = ""
-    """What its runs have more of than others, see `plan_for`; "" for nothing."""
+    """The stress profile that biases its runs, or "" for none. See `make_mutant_plan`."""
     scenario: str = ""
-    """Its runs are those of this named scenario instead."""
+    """The scenario to run instead of random plans, or ""."""
     engine: str = "multipaxos"
     nodes: int = 0
-    """0: drawn from the seed."""
+    """The cluster size, or 0 to derive it from the seed."""
     application: str = "bank"
     harm: str = ""
-    """What comes of it, where the violation alone tells people too little."""
+    """An explanation to show instead of the violation message, where that message is unclear by itself."""
 
     @property
     def world(self) -> World:
-        """What its runs simulate."""
+        """The simulation configuration for this mutant's runs."""
         return World(self.engine, self.application, nodes=self.nodes)
 
 
@@ -67,7 +66,7 @@ def mutant(
     application: str = "bank",
     harm: str = "",
 ) -> Callable[[Patch], Patch]:
-    """Register a patch."""
+    """Return a decorator that registers a patch as a mutant."""
 
     def register(patch: Patch) -> Patch:
         MUTANTS[name] = Mutant(name, rule, patch, seeds_max, stress, scenario, engine, nodes, application, harm)
@@ -78,7 +77,7 @@ def mutant(
 
 @contextmanager
 def applied(one: Mutant) -> Iterator[None]:
-    """The shipped classes with one rule switched off."""
+    """Apply the mutant's patch for the duration of the context."""
     with ExitStack() as stack:
 
         def put(owner: Any, name: str, value: Any) -> None:
@@ -90,7 +89,7 @@ def applied(one: Mutant) -> Iterator[None]:
 
 
 def plan_for(one: Mutant, seed: int) -> Plan:
-    """The seed's own plan, with more of what this mutant is sensitive to."""
+    """Return the seed's plan, biased toward the conditions that expose the mutant."""
     plan = msgspec.structs.replace(draw_plan(seed, one.world), has_life=False)
     if one.stress == "rot":
         return msgspec.structs.replace(plan, mix=Mix(rot=4.0), pause_ms=120)
@@ -108,7 +107,7 @@ def plan_for(one: Mutant, seed: int) -> Plan:
             plan_for(msgspec.structs.replace(one, stress="limp"), seed), nodes=3, rules=rules
         )
     if one.stress == "limp" and not SUBJECTS[one.engine].has_leader:
-        # Owners die with instances that only some have heard of, while others begin what interferes with them.
+        # Command leaders crash after a partial broadcast, while other replicas propose interfering commands.
         mix = msgspec.structs.replace(MIX_LIMP, limp=6.0, coups=0.0, kill=1.0)
         habits = msgspec.structs.replace(
             plan.habits, outstanding=4, think_ms=5, accounts=2, own_share=0.0, requests=2 * plan.habits.requests
@@ -136,7 +135,7 @@ def plan_for(one: Mutant, seed: int) -> Plan:
         )
         return msgspec.structs.replace(plan, habits=habits)
     if one.stress == "frames":
-        # Much is open when leaders change, again and again.
+        # Change leaders repeatedly while many proposals are in flight.
         limits = msgspec.structs.replace(plan.limits, **SMALL_FRAMES | {"frame_bytes": 900})
         settings = msgspec.structs.replace(plan.settings, alpha=64)
         habits = msgspec.structs.replace(plan.habits, outstanding=16, think_ms=1, requests=100, series_share=0.0)
@@ -147,12 +146,12 @@ def plan_for(one: Mutant, seed: int) -> Plan:
     if one.stress == "forgetful disks":
         return msgspec.structs.replace(plan, mix=Mix(lost_disk=2.0, old_disk=4.0, power=3.0), pause_ms=150)
     if one.stress == "reads":
-        # Leaders that are cut off from the others, and clients that are not.
+        # Partition leaders from their peers, but not from clients.
         habits = msgspec.structs.replace(plan.habits, think_ms=5, accounts=2, own_share=0.0)
         mix = msgspec.structs.replace(MIX_LIMP, coups=3.0, partition=6.0, messages=2.0, kill=1.0)
         return msgspec.structs.replace(plan, habits=habits, clients=6, mix=mix, pause_ms=100)
     if one.stress == "haste":
-        # Leaders are deposed, and clients do not wait for the next one.
+        # Depose leaders, and make clients give up before the next election.
         habits = msgspec.structs.replace(plan.habits, give_up_share=0.5, outstanding=4, think_ms=5, requests=200)
         mix = msgspec.structs.replace(MIX_LIMP, coups=0.0, partition=4.0, freeze=4.0, messages=0.0)
         return msgspec.structs.replace(plan, habits=habits, mix=mix, pause_ms=80)
@@ -165,7 +164,7 @@ def plan_for(one: Mutant, seed: int) -> Plan:
 
 
 def hunt(one: Mutant, first_seed: int = 0, seeds_max: int | None = None) -> tuple[int, Run] | None:
-    """Run seeds under a mutant until one notices. Returns how many it took, and that run; None: not caught."""
+    """Run seeds until one catches the mutant. Return (number of runs, failing run), or None if it survives."""
     for count in range(1, (seeds_max or one.seeds_max) + 1):
         run = run_without(one, first_seed + count - 1)
         if run.error:
@@ -174,13 +173,13 @@ def hunt(one: Mutant, first_seed: int = 0, seeds_max: int | None = None) -> tupl
 
 
 def run_without(one: Mutant, seed: int, trace: Trace | None = None) -> Run:
-    """Run a seed with one rule switched off."""
+    """Run one seed with the mutant applied."""
     with applied(one):
         return run_with(one, seed, trace)
 
 
 def run_with(one: Mutant, seed: int, trace: Trace | None = None) -> Run:
-    """The same run with all rules."""
+    """Run the mutant's plan or scenario for one seed without applying its patch."""
     if one.scenario:
         return run_scenario(SCENARIOS[one.scenario], seed, trace)
     return run_seed(seed, trace, plan_for(one, seed))

@@ -1,4 +1,4 @@
-"""Faults drawn from a seed: what breaks, when, for how long; and the healing of all of it at the end."""
+"""Randomized fault injection. The seed determines the type, time and duration of each fault."""
 
 import random
 from collections.abc import Callable
@@ -21,51 +21,50 @@ from paxos_twisted_lab.simulator.invariants import Violation
 
 
 class Mix(msgspec.Struct, frozen=True, kw_only=True):
-    """Relative frequencies of the faults of one run; 0: never."""
+    """The relative frequency of each fault in a run. A weight of 0 disables the fault."""
 
     kill: float = 2.0
     power: float = 1.0
     power_all: float = 0.3
     stop: float = 0.8
-    """A clean stop, as on a rolling restart."""
+    """A graceful shutdown, as in a rolling restart."""
     handover: float = 0.4
-    """The operator asks a leader to hand over, or a node for a snapshot."""
+    """An operator requests a leadership transfer or a snapshot."""
     freeze: float = 1.5
     stall: float = 1.0
     partition: float = 1.5
     one_way: float = 1.0
     star: float = 0.3
     limp: float = 2.0
-    """The leader reaches only some of the others for a moment, and is then lost: votes that are no quorum, holes."""
+    """The leader's proposals briefly reach only some peers before it fails, leaving gaps and minority votes."""
     coups: float = 0.7
-    """For a while every new leader limps with its first proposals: several rounds leave votes for the same slots."""
+    """Each new leader fails after a partial broadcast, so that several rounds leave votes in the same slots."""
     messages: float = 1.5
     clock: float = 0.5
     slow_disk: float = 0.6
     full_disk: float = 0.4
     fsync_error: float = 0.3
     rot: float = 0.0
-    """Rot is drawn for at most one node of a run, so that the cluster can still heal it."""
+    """A bit flips on disk. At most one node per run is affected, so that its peers can repair it."""
     lost_disk: float = 0.5
-    """A node comes back with an empty disk, as if it had never run. This and the next two befall a minority at most,
-    but those again and again."""
+    """A node restarts with an empty disk. Faults that lose durable state affect at most a minority at a time."""
     old_disk: float = 0.8
-    """It comes back with an older copy of its data directory."""
+    """A node restarts with an older copy of its data directory."""
     foreign_disk: float = 0.3
-    """It comes back with the data directory that it had in another cluster of the same name."""
+    """A node restarts with a data directory from another cluster of the same name."""
     swapped_disks: float = 0.3
-    """Two nodes get each other's disk, until somebody notices."""
+    """Two nodes are started with each other's disks, which are then swapped back."""
     members: float = 0.5
-    """A node whose disk was lost is let in again; another one is sent away, or comes back."""
+    """A membership change readmits nodes that lost their disks, and may remove or add others."""
     versions: float = 0.0
-    """A machine gets the next version, or goes back. When all members run it, what is new is switched on."""
+    """A node is upgraded or downgraded. The upgrade is finalized once all members run the new release."""
     backups: float = 0.0
-    """A backup is read slowly while the cluster goes on, restored elsewhere, and compared."""
+    """A backup is streamed slowly under load, then restored and verified."""
 
     def drawn(self, rng: random.Random, own: random.Random) -> "Mix":
-        """A mix in which each fault is switched on or off, so that runs differ in kind and not only in order.
+        """Return a mix with each fault randomly disabled or rescaled, so that runs differ in kind (swarm testing).
 
-        The last ones are drawn from a source of their `own`: whatever else a seed means does not depend on them.
+        Some weights come from `extra_rng`, so that they do not affect the other values derived from the seed.
         """
         last = "old_disk", "foreign_disk", "swapped_disks", "members", "versions", "backups"
         sources = {name: own if name in last else rng for name in self.__struct_fields__}
@@ -80,17 +79,17 @@ class Mix(msgspec.Struct, frozen=True, kw_only=True):
 
 _LAST = "rot", "versions", "backups"
 FAULTS = (*(name for name in Mix.__struct_fields__ if name not in _LAST), *_LAST)
-"""Each is a method of the nemesis. What a seed means depends on their order."""
+"""The fault names, each implemented by `Nemesis._inject_<name>`. Reordering them changes every seed's run."""
 
 LIFE = Mix(**dict.fromkeys(Mix.__struct_fields__, 0.0) | {"members": 1.0, "versions": 4.0, "backups": 1.0})
-"""What operators do in the course of years."""
+"""Routine operations: membership changes, upgrades and backups."""
 
 
 class Nemesis:
-    """Breaks things one after the other while the cluster works.
+    """Injector of a random sequence of faults into a running cluster.
 
-    Crashes hit any number of nodes, at worst all of them: safety must hold then too, and everything is healed before
-    the cluster must answer.
+    Crashes may affect any number of nodes, including all of them. Safety must hold throughout; liveness is required
+    only after all faults are healed.
     """
 
     def __init__(self, cluster: Cluster, mix: Mix, rng: random.Random, pause_ms: int, until_ms: int) -> None:
@@ -99,13 +98,13 @@ class Nemesis:
         self.pause_ms = pause_ms
         self.faults = 0
         self.restored = 0
-        """Backups that were compared."""
+        """The number of backups that were restored and verified."""
         self._rng = rng
         self._scheduler = cluster.scheduler
         self._actions = [(getattr(mix, name), getattr(self, f"_{name}")) for name in FAULTS if getattr(mix, name)]
         self._total = sum(weight for weight, _ in self._actions)
         self._damaged: list[NodeId] = []
-        """Nodes whose disk has forgotten something. The others must be able to go on without them."""
+        """Nodes that have lost durable state. The remaining nodes must still form a quorum."""
         self._rotten: NodeId | None = None
         self._copies: dict[NodeId, list[Image]] = {}
         if self._actions:
@@ -115,7 +114,7 @@ class Nemesis:
         return 10 + int(self._rng.random() * 2 * self.pause_ms)
 
     def _duration(self) -> int:
-        """Mostly short, sometimes much longer than any time-out."""
+        """Choose a fault duration that is usually short but sometimes exceeds the protocol's timeouts."""
         rand = self._rng.random
         return int((20 + 1500 * rand()) * (rand() if rand() < 0.6 else 1))
 
@@ -132,7 +131,7 @@ class Nemesis:
         self._scheduler.after(self._pause(), self._strike)
 
     def _node(self) -> NodeId:
-        """Any node; the one that leads more often than others."""
+        """Choose a random node, with a bias toward the leader."""
         cluster = self.cluster
         leader = cluster.leader()
         if leader is not None and self._rng.random() < 0.4:
@@ -142,7 +141,7 @@ class Nemesis:
     def _later(self, action: Callable[[], object]) -> None:
         self._scheduler.after(self._duration(), action)
 
-    # ---- crashes and pauses
+    # Crashes and pauses
 
     def _kill(self) -> None:
         node = self._node()
@@ -177,12 +176,12 @@ class Nemesis:
         self._later(lambda: self.cluster.thaw(node))
 
     def _stall(self) -> None:
-        """The event loop stands still for a moment: garbage collection, a busy machine."""
+        """Stall the event loop briefly, as garbage collection or an overloaded host would."""
         node = self._node()
         self.cluster.freeze(node)
         self._scheduler.after(10 + int(self._rng.random() * 150), lambda: self.cluster.thaw(node))
 
-    # ---- the network
+    # Network faults
 
     def _sides(self) -> tuple[list[NodeId], list[NodeId]]:
         ids = list(self.cluster.ids)
@@ -194,7 +193,7 @@ class Nemesis:
         return "hold" if self._rng.random() < 0.4 else "drop"
 
     def _cut(self, pairs: list[tuple[NodeId, NodeId]], mode: str, *, is_one_way: bool = False) -> None:
-        """Cut these links for a while."""
+        """Cut the given links for a random duration."""
         cluster = self.cluster
         cut, mend = (cluster.cut, cluster.mend) if is_one_way else (cluster.cut_both, cluster.mend_both)
         for a, b in pairs:
@@ -228,10 +227,10 @@ class Nemesis:
         kinds = cluster.subject.proposals
         others = [node for node in cluster.ids if node != leader]
         self._rng.shuffle(others)
-        if rand() < 0.6:  # a few never hear of what is proposed now
+        if rand() < 0.6:  # Some peers miss all proposals.
             unheard = others[int(rand() * len(others)) :]
             rules = [Rule(src=leader, dst=node, kinds=kinds, partition=True) for node in unheard]
-        else:  # everybody misses something else
+        else:  # Each peer misses a different subset.
             rules = [Rule(src=leader, dst=node, kinds=kinds, loss=0.6) for node in others]
         for rule in rules:
             cluster.add_rule(rule)
@@ -270,7 +269,7 @@ class Nemesis:
         watch()
 
     def _messages(self) -> None:
-        """Loss, copies, delays and new orders, for all messages or for those of one direction."""
+        """Drop, duplicate, delay and reorder messages, on all links or in one direction of one link."""
         rand = self._rng.random
         all_kinds = self.cluster.subject.message_kinds
         everywhere = rand() < 0.5
@@ -296,7 +295,7 @@ class Nemesis:
         self.cluster.set_clock_rate(node, 0.5 + 1.5 * self._rng.random())
         self._later(lambda: self.cluster.set_clock_rate(node, 1.0))
 
-    # ---- the disk
+    # Disk faults
 
     def _slow_disk(self) -> None:
         disk = self.cluster.disk(self._node())
@@ -309,9 +308,9 @@ class Nemesis:
 
     def _full_disk(self) -> None:
         disk = self.cluster.disk(self._node())
-        # From a source of its own: whatever else a seed means does not depend on it.
+        # Use a separate generator, so that this choice does not affect the rest of the run.
         fate = self.cluster.stream(f"room {self.cluster.scheduler.now_ms}").random()
-        if fate < 0.5:  # all of them, nearly: there is room for reads and deletes, and maybe for snapshots
+        if fate < 0.5:  # Nearly fill all disks, leaving space for reads, deletes and possibly snapshots.
             for node in self.cluster.ids:
                 self.cluster.disk(node).room_bytes = DISK_RESERVE_BYTES - 1 if fate < 0.25 else ORDERS_ROOM_BYTES
         else:
@@ -330,7 +329,7 @@ class Nemesis:
         self._later(lambda: self.cluster.restart(node))
 
     def _damageable(self) -> NodeId:
-        """A node whose disk may forget something: that befalls a minority at most, but those again and again."""
+        """Choose a node that may lose durable state, keeping the damaged nodes a minority."""
         node, members = self._node(), self.cluster.members
         damaged = self._damaged = [one for one in self._damaged if one in self.cluster.banned or one == self._rotten]
         is_one_more = node in members and node not in damaged
@@ -348,14 +347,14 @@ class Nemesis:
             return
         self._damage(node)
         self._rotten = node
-        self.cluster.allowed_stops.add(node)  # where a proof has rotted, too, it must refuse to start
+        self.cluster.allowed_stops.add(node)  # If the record cannot be identified, the node must refuse to start.
         self.cluster.disk(node).rot(self._rng)
         self.cluster.tell(node, "has a record on its disk damaged")
         self.cluster.kill(node)
         self._later(lambda: self.cluster.restart(node))
 
     def _forget(self, damage: Callable[[NodeId], None]) -> None:
-        """Choose a node that may forget all or much of what it promised, as soon as the others can go on without it."""
+        """Apply `damage` to a node's disk as soon as the cluster can survive the loss."""
         cluster, node = self.cluster, self._damageable()
         if self._scheduler.now_ms >= self.until_ms:
             return
@@ -367,9 +366,9 @@ class Nemesis:
         damage(node)
 
     def _can_lose(self, node: NodeId) -> bool:
-        """Whether the members can go on without this disk, and so can those that may be the next ones."""
+        """Return whether the current membership and every requested one can survive the loss of this disk."""
         cluster = self.cluster
-        if cluster.membership.is_changing():  # whoever has left may have the only state [rule 38]
+        if cluster.membership.is_changing():  # A removed member may have the only copy of the state. [rule 38]
             return False
         if node in cluster.banned:
             return True
@@ -403,7 +402,7 @@ class Nemesis:
         self._forget(self._set_back)
 
     def _set_back(self, node: NodeId) -> None:
-        """Put an older copy back, if somebody knows of a later start. Or else make a copy, and let the node start."""
+        """Restore an old copy if a peer knows of a later incarnation. Otherwise take a copy and restart the node."""
         cluster, disk = self.cluster, self.cluster.disk(node)
         copies = self._copies.setdefault(node, [])
         healthy = [cluster.disk(other) for other in cluster.ids if other not in cluster.banned]
@@ -417,11 +416,12 @@ class Nemesis:
         elif node not in cluster.banned and self._scheduler.now_ms < self.until_ms:
             copies.append(disk.backup())
             cluster.kill(node)
-            self._scheduler.after(100 + self._duration(), self._old_disk)  # by then the others may need it
+            # Choose again then: the quorum may depend on this node.
+            self._scheduler.after(100 + self._duration(), self._old_disk)
         self._scheduler.after(20 + int(self._rng.random() * 80), lambda: cluster.restart(node))
 
     def _members(self) -> None:
-        """The operator changes the members: who has lost its disk is let in, and two of five may have to go."""
+        """Request a membership that readmits nodes with lost disks and may drop two nodes of a larger cluster."""
         cluster = self.cluster
         members = list(cluster.ids)
         if len(members) > 3 and self._rng.random() < 0.5:
@@ -436,7 +436,7 @@ class Nemesis:
         old = [node for node in cluster.members if cluster.nodes[node].version < NEXT]
         if not old and len(cluster.live()) == len(cluster.members) and cluster.model.application.format < NEXT:
             cluster.operator.set_members(cluster.members, NEXT)
-        if self._rng.random() < 0.2:  # also while that is under way
+        if self._rng.random() < 0.2:  # Downgrade, possibly while the upgrade is being finalized.
             cluster.operator.change_version(self._node(), NEWEST)
         elif old:
             cluster.operator.change_version(self._rng.choice(old), NEXT)

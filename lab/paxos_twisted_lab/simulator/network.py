@@ -1,14 +1,15 @@
-"""The simulated network: one stream in each direction between any two nodes, as the real transport makes them.
+"""The simulated peer network, with one stream per direction between any two nodes, as in the real transport.
 
-Messages are encoded when they are sent and decoded when they arrive, with the codec of the wire. A stream is first in,
-first out; latency moves the whole stream. Above the streams acts the message-fault layer of live nodes
-(`paxos_twisted.server.peers.faults`), below them the cuts (a direction that swallows, or holds back, whatever arrives).
+Messages pass through the wire codec. Each stream is FIFO, so a delay holds up later messages too. The production
+message fault layer (`paxos_twisted.server.peers.faults`) operates above the streams. Below them, a cut link drops or
+holds all traffic in one direction.
 
-What a node hears about a peer is what TCP would tell it:
+A node learns only what TCP would report about a peer:
 
-* the peer's process dies: LOST after one way, then REFUSED, because its machine answers that nobody listens;
-* the peer's machine loses power, freezes, or the path is cut: nothing at all, until the peer's machine is back and
-  answers old packets with a reset (LOST), or until the connection times out (LOST), and then UP again.
+* If the peer's process crashes, the link is LOST after a one-way delay, and reconnection attempts are REFUSED.
+* If the peer's host loses power or the link is cut, nothing is reported until the connection times out or the rebooted
+  host resets it. The link is then LOST, and UP after reconnecting.
+* If the peer's process is paused, nothing is reported.
 """
 
 import random
@@ -28,36 +29,36 @@ if TYPE_CHECKING:
     from paxos_twisted_lab.simulator.recorder import Recorder
 
 RECONNECT_MS = 20
-"""First pause before another attempt to connect; doubles up to RECONNECT_MS_MAX."""
+"""The initial reconnection backoff, which doubles up to `RECONNECT_MS_MAX`."""
 
 RECONNECT_MS_MAX = 320
 
 CONNECTION_TIMEOUT_MS = 1500
-"""A connection over which nothing comes back for this long is given up."""
+"""The time after which an unresponsive connection is closed."""
 
 
 class Host(Protocol):
-    """What the network must know of a node."""
+    """The interface that the network requires of a node."""
 
     node: NodeId
     is_running: bool
-    """The process is there (it may be frozen)."""
+    """Whether the process exists. It may be paused."""
     is_frozen: bool
     is_powered: bool
-    """The machine is there: its kernel answers."""
+    """Whether the host is powered on, so that its kernel responds."""
     incarnation: int
-    """Grows with every start of the process."""
+    """A counter that increases with each process start."""
 
     def receive(self, src: NodeId, payload: bytes) -> None:
-        """A message has come."""
+        """Handle an encoded message from `src`."""
         ...
 
     def link_changed(self, peer: NodeId, state: LinkState) -> None:
-        """The stream to `peer` changed."""
+        """Handle a state change of the link to `peer`."""
         ...
 
     def welcomes(self, peer: Any) -> bool:
-        """Whether the handshake of a stream from `peer` succeeds here."""
+        """Return whether a handshake from `peer` would succeed."""
         ...
 
 
@@ -72,25 +73,25 @@ class Link:
         self.is_up = False
         self.dst_incarnation = 0
         self.last_ms = 0
-        """When the newest message in order arrives."""
+        """The arrival time of the last message that was sent in order."""
         self.cut: str | None = None
-        """None, "drop" (what arrives is lost) or "hold" (it arrives when the cut ends, as TCP repeats it)."""
+        """None if intact, "drop" to lose messages, or "hold" to deliver them on healing, as TCP would."""
         self.held: list[bytes] = []
         self.pause_ms = RECONNECT_MS
         self.retry = 0
-        """Number of the newest plan to reconnect; older plans are void."""
+        """The generation of the latest connection timer. Timers of earlier generations are ignored."""
 
 
 class Filter(Protocol):
-    """A scenario's own look at messages on their way: decides each one's fate."""
+    """A callback with which a scenario drops or delays individual messages."""
 
     def __call__(self, src: NodeId, dst: NodeId, message: Any) -> int | None:
-        """Return an extra delay in ms that takes the message out of its order, 0: as usual, or None: lose it."""
+        """Return 0 to deliver normally, a delay in milliseconds to deliver out of order, or None to drop."""
         ...
 
 
 class SimNetwork:
-    """All links. `send` is what a node's driver calls through its shell."""
+    """The links between all simulated nodes."""
 
     def __init__(self, scheduler: Scheduler, rng: random.Random, latency_ms: tuple[int, int], frame_bytes: int) -> None:
         self.scheduler = scheduler
@@ -102,9 +103,9 @@ class SimNetwork:
         self.faults: FaultLayer | None = None
         self.filter: Filter | None = None
         self.tamper: Callable[[NodeId, NodeId, Any], Any] | None = None
-        """Puts another message in the place of one (a scenario plays a broken peer)."""
+        """A hook that replaces messages in transit, to simulate a faulty peer."""
         self.keep: Callable[[Link, Any, bytes], bool] | None = None
-        """Whether a message waits on its link until somebody lets it go (one plays the network)."""
+        """A hook that returns True to hold a message until `release` is called. Used for manual delivery in lessons."""
         self.on_trace: Callable[[str], None] | None = None
         self.film: Recorder | None = None
         self.sent = 0
@@ -112,17 +113,17 @@ class SimNetwork:
         self._encode = msgspec.msgpack.Encoder().encode
 
     def add_hosts(self, hosts: Mapping[NodeId, Host]) -> None:
-        """Make the links between all hosts. Called once."""
+        """Create the links between all hosts. Call this only once."""
         self.hosts.update(hosts)
         for src in hosts.values():
             for dst in hosts.values():
                 if src is not dst:
                     self.links[src.node, dst.node] = Link(src, dst)
 
-    # ---- messages
+    # Messages
 
     def send(self, src: NodeId, receivers: tuple[NodeId, ...], message: Any) -> None:
-        """Send `message` to each receiver whose stream is up; to the others it is lost, as in the real transport."""
+        """Send `message` to each receiver. As in the real transport, it is dropped on links that are down."""
         payload = self._encode(message)
         if len(payload) > self._frame_bytes:
             raise Violation(f"MEM: a {type(message).__name__} of {len(payload)} bytes of node {src} fits no frame")
@@ -156,7 +157,7 @@ class SimNetwork:
             self._send_with_faults(link, self.faults.plan(src, dst, message, self.scheduler.now_ms), payload)
 
     def let_go(self, link: Link, payload: bytes) -> None:
-        """What `keep` has kept back goes its way. Both ends must have lived on."""
+        """Deliver a message that `intercept` held. Neither node may have restarted in the meantime."""
         self._send_in_order(link, payload)
 
     def _latency(self) -> int:
@@ -180,14 +181,14 @@ class SimNetwork:
                 self._send_in_order(link, payload)
 
     def _send_late(self, link: Link, payload: bytes, incarnation: int) -> None:
-        """The fault layer, a part of the process `incarnation`, lets a message go."""
+        """Send a message that the fault layer delayed, unless the link or the sending process has gone down."""
         if link.is_up and link.src.is_running and link.src.incarnation == incarnation:
             self._send_in_order(link, payload)
         else:
             self.dropped += 1
 
     def _arrive(self, link: Link, payload: bytes, incarnation: int) -> None:
-        """`incarnation` 0: made late by a scenario's filter; any later process may get it."""
+        """Deliver a message to the given incarnation. A filter-delayed message uses 0, which matches any."""
         dst = link.dst
         if link.cut is not None:
             if link.cut == "hold":
@@ -201,10 +202,10 @@ class SimNetwork:
                 self.film.arrived(payload)
             dst.receive(link.src.node, payload)
 
-    # ---- cuts
+    # Partitions
 
     def cut(self, src: NodeId, dst: NodeId, mode: str = "drop") -> None:
-        """Cut one direction. Both ends notice nothing but silence, until the connection times out."""
+        """Cut one direction of a link. Neither node is notified until the connection times out."""
         link = self.links[src, dst]
         link.cut = mode
         if self.film is not None:
@@ -213,7 +214,7 @@ class SimNetwork:
             self._plan(link, CONNECTION_TIMEOUT_MS, self._time_out)
 
     def mend(self, src: NodeId, dst: NodeId) -> None:
-        """End a cut. What was held back arrives in a burst, in order."""
+        """Heal one direction of a link, and deliver any held messages in order."""
         link = self.links[src, dst]
         if link.cut is None:
             return
@@ -228,13 +229,13 @@ class SimNetwork:
             self._plan(link, RECONNECT_MS, self._connect)
 
     def is_cut(self, src: NodeId, dst: NodeId) -> bool:
-        """Whether this direction is cut."""
+        """Return whether the link from `src` to `dst` is cut."""
         return self.links[src, dst].cut is not None
 
-    # ---- connections
+    # Connections
 
     def started(self, node: NodeId) -> None:
-        """The process of `node` has started: it connects to all, and all others notice that its machine answers."""
+        """Schedule the connections to and from a node that has just started."""
         for (src, dst), link in self.links.items():
             if src == node:
                 link.is_up = False
@@ -242,13 +243,13 @@ class SimNetwork:
                 self._plan(link, 1, self._connect)
             elif dst == node and link.src.is_running:
                 link.pause_ms = RECONNECT_MS
-                if link.is_up:  # the machine was off: the answer to an old packet is a reset
+                if link.is_up:  # The rebooted host resets the old connection.
                     self._plan(link, self.latency_ms, self._lost)
                 else:
                     self._plan(link, int(self._random() * RECONNECT_MS_MAX), self._connect)
 
     def stopped(self, node: NodeId) -> None:
-        """The process of `node` has ended: its own streams end; a machine that lives tells the others."""
+        """Close a stopped node's links. Peers notice promptly only if its host still has power."""
         is_powered = self.hosts[node].is_powered
         if self.film is not None:
             self.film.look()
@@ -285,7 +286,7 @@ class SimNetwork:
         if plan != link.retry or not link.src.is_running:
             return
         if self._is_path_open(link) and link.dst.is_running and link.dst.incarnation == link.dst_incarnation:
-            return  # mended in time: TCP has repeated what was lost
+            return  # The link healed before the timeout, so the connection survives.
         if link.is_up:
             link.is_up = False
             self._tell(link, LinkState.LOST)

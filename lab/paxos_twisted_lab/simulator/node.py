@@ -1,4 +1,4 @@
-"""One simulated machine and the process on it: the second shell around the driver, beside the Twisted node."""
+"""A simulated host that runs the production driver in place of the Twisted server."""
 
 import random
 from collections.abc import Callable, Iterator
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 
 class SimNode:
-    """A machine. `driver` is the process, or None while there is none."""
+    """A simulated host and its node process. `driver` is None while the process is down or switching epochs."""
 
     def __init__(self, node: NodeId, cluster: "Cluster", disk: SimDisk, rng: random.Random) -> None:
         self.node = node
@@ -55,47 +55,47 @@ class SimNode:
         self.port: WatchedPort | None = None
         self.state: WatchedState | None = None
         self.refused = ""
-        """Why the last start was refused; "" when it was not."""
+        """The reason that the last start failed, or ""."""
         self.stopped = ""
-        """Why the process ended itself; "" when it did not."""
+        """The reason that the process stopped itself, or ""."""
         self.version = NEWEST
-        """The newest format that the program knows that is started here."""
+        """The newest format version that the installed release supports."""
         self.clock = MachineClock(cluster.scheduler, rng.randrange(10**6))
         self.date: Callable[[], int] = int
-        """What the process takes for the date, where the application wants one."""
+        """Returns the cluster's wall-clock time in milliseconds, or 0 if the application does not use time."""
         self.events: Events | None = None
-        """What a story wants to know of this node afterwards."""
+        """The event reporter, if an experiment needs this node's event log."""
         self.findings: list[str] = []
-        """What start-ups have found on the disk."""
+        """The problems that crash recovery has reported across all starts."""
         self.invariants = cluster.invariants
-        """Those of the epoch in which this node is."""
+        """The invariant checker for this node's epoch."""
         self.epoch = 0
         self.seats: tuple[Seat, ...] = ()
-        """The members of that epoch; empty: all machines."""
+        """The members of this node's epoch. If empty, all nodes are members."""
         self.epochs = SimEpochs(self, cluster, rng)
         self.rejections = 0
-        """How often a peer refused this node's data directory."""
+        """The number of times that this node's data directory was rejected."""
         self._cluster = cluster
         self._scheduler = cluster.scheduler
         self._rng = rng
         self._waiting: list[Callable[[], object]] = []
         self._sockets: list[Socket] = []
         self.at_end_of_turn: Action | None = None
-        """What the process does when it has read what there was."""
+        """The callback to run at the end of the current reactor turn."""
         self._is_end_planned = False
         self._flushes = 0
         self._decode_message: Callable[[bytes], Any] | None = None
 
-    # ---- the process
+    # Process lifecycle
 
     def start(self, what: str = "starts", *, goes_on: bool = False) -> bool:
-        """Start the process: recover, and join. Returns False when it refuses to start. `what`: for the story."""
+        """Recover from disk and start the process. Return False if recovery fails."""
         assert not self.is_running
         self.is_powered = True
         self.is_frozen = False
         self.stopped = ""
         cluster = self._cluster
-        self.version = max(self.version, self.disk.format_no)  # an older one refuses, and names the one to use
+        self.version = max(self.version, self.disk.format_no)  # An older release would refuse to start.
         try:
             standing = self.disk.standing()
             self.epoch, self.seats, self.epochs.is_in_other = standing.epoch, standing.seats, False
@@ -159,7 +159,7 @@ class SimNode:
         return True
 
     def _restore(self, recovered: Recovered, members: tuple[NodeId, ...]) -> tuple[WatchedState, Engine]:
-        """State and engine, from what is on the disk."""
+        """Rebuild the replicated state and the engine from the recovered records."""
         cluster = self._cluster
         self.invariants.on_started(self.node, self.incarnation + 1)
         application = self._application()
@@ -174,7 +174,8 @@ class SimNode:
         )
         if recovered.bridge is None:
             recovered.fill(state)
-        else:  # the evidence of this epoch knows nothing before its beginning: it is shown where the bridge leads
+        # This epoch's checker has no earlier history, so present the state after the transition as a snapshot.
+        else:
             other = self._application()
             plain = ReplicatedState(other, cluster.session_expiry, is_ordered=kind.is_ordered, limits=cluster.limits)
             recovered.fill(plain)
@@ -202,12 +203,12 @@ class SimNode:
         return application
 
     def kill(self) -> None:
-        """The process ends, and the machine goes on."""
+        """Crash the process while the host stays up."""
         self.disk.kill()
         self.end()
 
     def end(self) -> None:
-        """The process is gone, with everything in its memory."""
+        """Discard the process's in-memory state and close its connections."""
         self.is_running = False
         self.is_frozen = False
         self.driver = self.engine = self.state = self.port = None
@@ -221,7 +222,7 @@ class SimNode:
         self._cluster.network.stopped(self.node)
 
     def hand_over(self, action: Callable[[], object]) -> None:
-        """Run `action` in the process, or when it thaws."""
+        """Run `action` in the process, deferring it while the process is paused."""
         if self.is_frozen:
             self._waiting.append(action)
         else:
@@ -229,7 +230,7 @@ class SimNode:
             self._end_input()
 
     def thaw(self) -> None:
-        """What has come meanwhile is handled in one burst; the event loop may see its timers first, or the sockets."""
+        """Resume the process and handle its queued input. Timers may fire before or after socket events."""
         self.is_frozen = False
         waiting, self._waiting = self._waiting, []
         if self._rng.random() < 0.5:
@@ -241,7 +242,7 @@ class SimNode:
             self._end_input()
 
     def ask(self, order: Callable[[Driver], object]) -> None:
-        """An order of the operator, from the admin port or a signal."""
+        """Run an admin request against the driver, if there is one."""
 
         def obey() -> None:
             if self.driver is not None:
@@ -250,12 +251,12 @@ class SimNode:
         self.hand_over(obey)
 
     def drain(self) -> None:
-        """The process is to stop: it takes no more requests, and hands leadership over."""
+        """Begin a graceful shutdown: stop accepting requests and transfer leadership."""
         if self.port is not None:
             self.port.is_draining = True
         self.ask(lambda driver: driver.stop())
 
-    # ---- time
+    # Timers
 
     def _tick(self, incarnation: int) -> None:
         if incarnation != self.incarnation or not self.is_running:
@@ -272,10 +273,10 @@ class SimNode:
                 self.port.reassure()
             self._end_input()
 
-    # ---- the network's side (sim.network.Host)
+    # network.Host interface
 
     def receive(self, src: NodeId, payload: bytes) -> None:
-        """A message has come."""
+        """Decode a peer message and pass it to the driver, or queue it if the process is paused."""
         if self.is_frozen:
             self._waiting.append(lambda: self.receive(src, payload))
             return
@@ -289,7 +290,6 @@ class SimNode:
             self._end_input()
 
     def link_changed(self, peer: NodeId, state: LinkState) -> None:
-        """The stream to `peer` changed."""
         if self._cluster.story is not None:
             self._cluster.story.linked(self.node, peer, state.value)
 
@@ -302,14 +302,14 @@ class SimNode:
         self.hand_over(tell)
 
     def can_ask(self, other: "SimNode") -> bool:
-        """Whether the admin port of another node answers this one."""
+        """Return whether this node can reach the admin API of `other`."""
         if other is self or other.driver is None or other.is_frozen:
             return False
         network = self._cluster.network
         return not (network.is_cut(other.node, self.node) or network.is_cut(self.node, other.node))
 
     def welcomes(self, peer: "SimNode") -> bool:
-        """Whether the handshake of a stream from `peer` succeeds here."""
+        """Return whether a handshake from `peer` succeeds, and flag an epoch mismatch on both nodes."""
         if self.driver is None:
             return False
         if peer.epoch != self.epoch:
@@ -317,28 +317,26 @@ class SimNode:
             return False
         return peer.node in self.driver.addresses
 
-    # ---- the disk's side (sim.disk.Owner)
+    # disk.DiskObserver interface
 
     def persisted(self, write_no: int) -> None:
-        """Writes up to this number are durable."""
         if self.driver is not None:
             self.driver.on_persisted(write_no)
         else:
             self.epochs.persisted(write_no)
 
     def disk_changed(self, state: DiskState) -> None:
-        """The disk is full, or good again."""
         if self.driver is not None:
             self.driver.on_disk(state)
 
     def disk_failed(self, reason: str) -> None:
-        """As the node's writer thread does: stop, and let a restart find out what is there."""
+        """Stop the process, as a real node does, and leave recovery to the next start."""
         self.stop(reason)
 
-    # ---- the driver's side (Network, Clients, Shell)
+    # Driver interfaces
 
     def send(self, receivers: tuple[NodeId, ...], message: Any) -> None:
-        """A message leaves."""
+        """Check an outgoing message against the invariants, then send it."""
         invariants, network = self.invariants, self._cluster.network
         if type(message) is Introduction:
             network.send(self.node, receivers, message)
@@ -347,21 +345,21 @@ class SimNode:
             if not any(network.links[self.node, receiver].is_up for receiver in receivers):
                 return
             invariants.unmute(self.node)
-        if self._cluster.story is not None:  # first: the next line may find that it is wrong
+        if self._cluster.story is not None:  # Trace first, because the invariant check may raise.
             self._cluster.story.sent(self.node, receivers, message)
         invariants.on_send(self.node, message)
         network.send(self.node, receivers, message)
 
     def hurry(self, *, is_write_awaited: bool) -> None:
-        """What is sent and written is on its way already."""
+        """Do nothing, because simulated messages and writes are never buffered."""
 
     def flush_soon(self) -> None:
-        """Flush at the end of this turn of the event loop; how much comes in one turn is drawn from the seed."""
-        if self.port is not None:  # else the process has ended itself in this very turn
+        """Schedule a flush for the end of the current reactor turn."""
+        if self.port is not None:  # The process may have stopped itself during this turn.
             self.port.turn.soon()
 
     def _end_input(self) -> None:
-        """The process has handled one input: its turn ends here, or others come first."""
+        """Choose randomly whether the reactor turn ends after this input or includes further inputs."""
         while self.at_end_of_turn is not None and not self._is_end_planned:
             fate = self._rng.random()
             if fate < 0.5:
@@ -378,7 +376,7 @@ class SimNode:
             return
         self._is_end_planned = False
         self._end_turn()
-        self._end_input()  # a turn may ask for another one
+        self._end_input()  # The callback may have scheduled another turn.
 
     def _end_turn(self) -> None:
         end, self.at_end_of_turn = self.at_end_of_turn, None
@@ -394,10 +392,14 @@ class SimNode:
             self.engine.check_invariants()
 
     def on_event(self, event: Event) -> None:
-        """A past fact. Shipped applications do not fail; the driver contains what our own checks find in them, too."""
+        """Trace and check an engine event.
+
+        An application exception that was not injected is a violation. This includes failed simulator checks that the
+        driver caught while it was calling the application.
+        """
         if isinstance(event, ApplicationFailed) and ON_PURPOSE not in event.text:
             raise Violation(f"an exception in the application ({event.place}): {event.text}")
-        # Its traceback has paths and lines: not the same wherever this runs.
+        # Omit the traceback, whose paths and line numbers would make the trace digest unstable.
         told = event.place if isinstance(event, ApplicationFailed) else event
         self._cluster.note(lambda: f"node {self.node}: {told!r}")
         if self._cluster.story is not None:
@@ -412,18 +414,17 @@ class SimNode:
         self.invariants.on_event(self.node, event)
 
     def on_sealed(self, seal: Seal) -> None:
-        """The members have changed."""
         self.epochs.on_sealed(seal)
 
     def stop(self, reason: str) -> None:
-        """The driver or the disk says that this process must end now."""
+        """Stop the process after a fatal driver or disk error."""
         self.stopped = reason
         self._cluster.stopped_itself(self.node, reason)
 
-    # ---- clients
+    # Clients
 
     def backup(self) -> Iterator[bytes]:
-        """The records of a backup of the state as it is now, however slowly they are read."""
+        """Return an iterator over a backup of the current state, unaffected by later commands."""
         cluster, driver = self._cluster, self.driver
         assert driver is not None
         state, names = driver.state, (cluster.name, cluster.subject.name, cluster.workload.name)
@@ -431,16 +432,16 @@ class SimNode:
         return stream(head, state.photograph())
 
     def now_ms(self) -> int:
-        """Virtual time."""
+        """Return the virtual time in milliseconds."""
         return self._scheduler.now_ms
 
     def accept(self, socket: Socket) -> None:
-        """A user's program connects."""
+        """Accept a client connection."""
         assert self.port is not None
         self._sockets = [*(one for one in self._sockets if one.is_open), socket]
         self.hand_over(partial(self.port.accept, socket))
 
 
 def _raise(doing: str) -> None:
-    """Whatever fails belongs to this run. (We are called inside the `except` clause.)"""
+    """Re-raise the exception that is being handled, so that it fails the run."""
     raise  # noqa: PLE0704

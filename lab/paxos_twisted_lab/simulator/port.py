@@ -1,4 +1,4 @@
-"""The shipped client port in a simulated process; what it answers is shown to the invariants."""
+"""The production client port, instrumented to report replies to the invariant checker."""
 
 from collections import defaultdict
 from collections.abc import Callable, Sequence
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 class ProcessClock:
-    """Time, as a process sees it that may be frozen or killed. [IReactorTime]"""
+    """An `IReactorTime` subset whose calls wait while the process is paused and are dropped when it exits."""
 
     def __init__(self, node: "SimNode", cluster: "Cluster") -> None:
         self._node = node
@@ -33,7 +33,7 @@ class ProcessClock:
         self.seconds = cluster.clock.seconds
 
     def callLater(self, delay: float, callable: Callable[..., object], /, *args: Any) -> Timer:
-        """Make a call after `delay` seconds; without a delay, at the end of this turn."""
+        """Schedule a call after `delay` seconds, or at the end of this turn if `delay` is 0."""
         action: Action = partial(callable, *args) if args else callable
         if not delay:
             self._node.at_end_of_turn = action
@@ -47,7 +47,7 @@ class ProcessClock:
 
 class _Times:
     def observe(self, value: float, count: int = 1) -> None:
-        """Nobody looks."""
+        """Discard the observation."""
 
 
 class _Metrics:
@@ -60,7 +60,7 @@ class _Metrics:
 
 
 class WatchedPort(ClientPort):
-    """Made with the process."""
+    """The client port of one simulated process."""
 
     def __init__(self, node: "SimNode", cluster: "Cluster", inputs: Inputs) -> None:
         clock = ProcessClock(node, cluster)
@@ -83,36 +83,35 @@ class WatchedPort(ClientPort):
             limits=cluster.limits,
         )
         self.turn.before = self.turn.after = self.take_in
-        self._listener = Listener(self.connections, cast(Any, None), self)  # peers come another way
+        self._listener = Listener(self.connections, cast(Any, None), self)  # Peers use SimNetwork instead.
         self.tell_members(node.seats)
         self._node = node
         self._cluster = cluster
         self._on_reply = partial(node.invariants.on_reply, node.node)
 
     def accept(self, socket: Socket) -> None:
-        """Somebody connects."""
+        """Attach a protocol to a new client connection."""
         socket.protocol = self._listener.buildProtocol(None)
         socket.protocol.makeConnection(socket)
 
     def answer(self, commands: Sequence[Command[Any] | Series[Any] | None], results: Sequence[Any]) -> None:
-        """As in the base class."""
         for command, result in zip(commands, results, strict=True):
             if command is not None and self.is_here(command.client):
                 self._on_reply(reply_to(command, result))
         super().answer(commands, results)
 
     def answer_reads(self, asked: AskedReads, results: Sequence[Any]) -> None:
-        """As in the base class."""
         for read, time, result in zip(asked.reads, asked.times, results, strict=True):
             self._on_read(read, round(time * 1000), asked.age_ms, result)
         super().answer_reads(asked, results)
 
     def _on_read(self, read: Read[Any], came_ms: int, age_ms: int, result: Any) -> None:
-        """A read was answered from the state as it is now."""
+        """Check and record a read that was just served from the current state."""
         node, cluster = self._node, self._cluster
         assert node.state is not None
         model, slot = cluster.model, node.state.applied
-        asked = node.state.application.stamp(read.op, node.date())  # as `ReplicatedState.read` has done in this moment
+        # Use the same timestamp as `ReplicatedState.read`.
+        asked = node.state.application.stamp(read.op, node.date())
         if cluster.film is not None and cluster.story is not None:
             cluster.story.read(node.node, slot, f"{read.client}/{read.seq} ", f"a read at {came_ms} ms")
         node.invariants.on_read(node.node, slot, asked, read.client, result)
@@ -122,6 +121,5 @@ class WatchedPort(ClientPort):
             model.reads.setdefault((read.client, read.seq), []).append((slot, result))
 
     def reply(self, client: int, reply: Reply) -> None:
-        """As in the base class."""
         self._on_reply(reply)
         super().reply(client, reply)

@@ -1,4 +1,4 @@
-"""Records a simulated run as a film."""
+"""Recording of simulation runs for replay in the web UI."""
 
 from bisect import insort
 from collections.abc import Sequence
@@ -26,39 +26,40 @@ if TYPE_CHECKING:
     from paxos_twisted_lab.simulator.cluster import Cluster
 
 UNTOLD: Final = (DECIDED, READ, "link_up", "link_lost", "joined")
-"""What the pictures show anyway."""
+"""Trace line kinds that are left out of the event list, because the diagrams already show them."""
 
 
 def kind_of(line: Line) -> str:
-    """What kind of event it is in a film."""
+    """Return the recording event kind for a trace line."""
     if line.kind not in (FAULT, CHANGE) or line.text.startswith("is asked"):
         return line.kind
     return "return" if RETURN.search(line.text) else "fault"
 
 
 class Numbered(bytes):
-    """An encoded message that knows its place in the film."""
+    """An encoded message tagged with its index in the recording."""
 
     number = 0
 
 
 class Recorder:
-    """Give it to a `Trace`. When the run has ended, `film` is complete."""
+    """Builder of a `Recording`. Pass it to a `Trace`, and call `get_recording` during or after the run."""
 
     def __init__(self, title: str, *, has_heartbeats: bool = True) -> None:
         self.lines: list[Line] = []
-        """The whole run in sentences."""
+        """The complete message trace of the run."""
         self._title = title
         self._has_heartbeats = has_heartbeats
         self._cluster: Cluster
         self._film: Film
         self._struck_ms = 0
-        self._said = ""  # the message that is being sent, in words
-        self._heard: dict[tuple[int, type, int], int] = {}  # (node, kind, slot) -> number of the newest message
+        self._said = ""  # Description of the message that is being sent.
+        # Maps (node, type, slot) to the index of the latest message received.
+        self._heard: dict[tuple[int, type, int], int] = {}
         self._states: dict[int, State] = {}
 
     def watch(self, cluster: "Cluster") -> Story:
-        """Record this cluster. Returns what has to be told of everything."""
+        """Start recording `cluster`, and return the message trace that it must report to."""
         self._cluster = cluster
         self._film = Film(self._title, cluster.subject.name, cluster.workload.name, cluster.ids, 0)
         cluster.network.film = self
@@ -69,7 +70,7 @@ class Recorder:
         return self._cluster.scheduler.now_ms
 
     def _tell(self, line: Line) -> None:
-        """A sentence: of a message that is about to leave, or of something that has happened."""
+        """Store a trace line as an event, or as the description of the message that is about to be sent."""
         self.lines.append(line)
         if line.to:
             self._said = line.text
@@ -78,19 +79,19 @@ class Recorder:
             self.look()
 
     def _is_known(self, line: Line) -> bool:
-        """A node that looks for a dead one again and again finds nobody each time."""
+        """Return whether the line repeats a refused connection attempt since the last fault."""
         said = [event.text for event in self._film.events if event.kind == line.kind and event.t > self._struck_ms]
         if line.kind == FAULT:
             self._struck_ms = self._now
         return line.kind == "link_refused" and f"Node {line.node} {line.text}." in said
 
-    # ---- the network
+    # Network
 
     def sent(self, src: NodeId, dst: NodeId, message: Any, payload: bytes) -> bytes:
-        """A message leaves. Returns it with its number."""
+        """Record an outgoing message, and return its payload tagged with its index."""
         if isinstance(message, UNSEEN):
             return payload
-        if isinstance(message, ViewPart):  # Multi-Paxos, deciding who is primary
+        if isinstance(message, ViewPart):  # Unwrap the Multi-Paxos message of the view service.
             message = message.message
         kind, slot = type(message), getattr(message, "slot", -1)
         is_daily = isinstance(message, DAILY)
@@ -119,18 +120,18 @@ class Recorder:
         return numbered
 
     def take_back(self) -> Message:
-        """The newest message does not leave yet."""
+        """Remove and return the latest message, because it is being held for manual delivery."""
         return self._film.messages.pop()
 
     def send_later(self, message: Message, payload: bytes) -> bytes:
-        """Now it leaves. Returns it with its number."""
+        """Record a held message as sent now, and return its payload tagged with its index."""
         numbered = Numbered(payload)
         numbered.number = len(self._film.messages)
         self._film.messages.append(msgspec.structs.replace(message, sent_ms=self._now))
         return numbered
 
     def arrived(self, payload: bytes) -> None:
-        """A message has come, and somebody is there to read it."""
+        """Record that a message reached a running node."""
         if isinstance(payload, Numbered):
             message = self._film.messages[payload.number]
             message.took_ms, message.is_lost = self._now - message.sent_ms, False
@@ -139,20 +140,20 @@ class Recorder:
                 self._heard[message.dst, kind, message.slot] = self._heard[message.dst, kind, -1] = payload.number
 
     def linked(self, src: NodeId, dst: NodeId, *, is_heard: bool) -> None:
-        """One direction is cut, or mended."""
+        """Record that the link from `src` to `dst` was cut or healed."""
         self._film.links.append((self._now, dst, src, is_heard))
 
-    # ---- nodes
+    # Nodes
 
     def durable(self, node: NodeId, records: Sequence[Record]) -> None:
-        """Records are on a disk."""
+        """Record the votes among newly durable records."""
         for record in records:
             if isinstance(record, Voted | Held):
                 self._film.votes.append(Vote(self._now, node, record.slot, record.count, record.header.rnd))
         self.look()
 
     def look(self) -> None:
-        """Note what has changed in the nodes."""
+        """Record the state of each node whose role or progress has changed."""
         for node, machine in self._cluster.nodes.items():
             engine, state = machine.engine, machine.state
             if engine is not None and state is not None:
@@ -169,11 +170,11 @@ class Recorder:
                 self._film.states.append(now)
 
     def tell(self, time_ms: int, node: int, kind: str, text: str) -> None:
-        """Something that no node says, now or a moment ago."""
+        """Insert an external event in chronological order."""
         insort(self._film.events, Event(time_ms, node, kind, text), key=attrgetter("t"))
 
     def proposals(self, slot: Slot) -> list[tuple[int, int, str]]:
-        """What was proposed in a slot of Multi-Paxos: (slot, round, in words)."""
+        """Return (slot, round, description) for each Multi-Paxos proposal in `slot`."""
         seen = self._cluster.invariants
         if not isinstance(seen, MultiPaxosInvariants):
             return []
@@ -186,7 +187,7 @@ class Recorder:
         ]
 
     def film(self) -> Film:
-        """The film so far."""
+        """Return the recording up to the current virtual time."""
         cluster, film = self._cluster, self._film
         film.end_ms = self._now
         users: dict[int, int] = {}
@@ -202,7 +203,8 @@ class Recorder:
             slot = -1 if place is None else place[0]
             film.calls.append(Call(client, one.seq, what, one.call // 1_000_000, end_ms, slot))
         film.clients = len(users)
-        film.start_ms = max(min((call.begun_ms for call in film.calls), default=0) - 30, 0)  # before that, nodes meet
+        # Skip the cluster bootstrap.
+        film.start_ms = max(min((call.begun_ms for call in film.calls), default=0) - 30, 0)
         return film
 
 

@@ -1,4 +1,4 @@
-"""Small limits: so that runs of a few hundred commands reach the code that real nodes reach after millions."""
+"""Reduced limits, with which a few hundred commands exercise code that real nodes reach only after millions."""
 
 from typing import Any, Final
 
@@ -19,12 +19,12 @@ SMALL: Final = Limits(
     price_at_once=1024,
     price_open=4096,
     slowest_bytes=100,
-    price_slowed=0,  # a single command in each tick would be more than that
+    price_slowed=0,  # At this scale, even one command per tick would be too much.
     snapshot_pause_ms=50,
 )
-"""Small, but they bite seldom."""
+"""The default limits for simulations: small, but rarely reached."""
 
 
 def small(**changes: Any) -> Limits:
-    """These with some changes."""
+    """Return `REDUCED_LIMITS` with the given fields replaced."""
     return msgspec.structs.replace(SMALL, **changes)

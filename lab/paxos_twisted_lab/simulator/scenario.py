@@ -1,4 +1,4 @@
-"""Named scenarios: one story each, played under several seeds. They are in `paxos_twisted_lab.simulator.scenarios`."""
+"""The registry and runner for the scripted scenarios in `paxos_twisted_lab.simulator.scenarios`."""
 
 import traceback
 from collections.abc import Callable
@@ -20,12 +20,12 @@ Story = Callable[["Stage"], None]
 
 
 class Scenario(msgspec.Struct, frozen=True):
-    """A fault and what must hold."""
+    """A scripted sequence of faults and the properties that it tests."""
 
     number: int
     name: str
     must_hold: str
-    """What is at stake, beside the invariants that always hold."""
+    """A summary of the properties under test. The general invariants are always checked as well."""
     story: Story
     limits: Limits
     engine: str = "multipaxos"
@@ -44,7 +44,7 @@ def scenario(
     engine: str = "multipaxos",
     application: str = "bank",
 ) -> Callable[[Story], Story]:
-    """Register a story."""
+    """Return a decorator that registers a script as a scenario."""
 
     def register(story: Story) -> Story:
         SCENARIOS[name] = Scenario(number, name, must_hold, story, limits, engine, application)
@@ -54,7 +54,7 @@ def scenario(
 
 
 class Stage:
-    """What a story is played on: makes the cluster, and the checks that are its own."""
+    """The context of a scenario script, which creates the cluster and provides assertions."""
 
     def __init__(self, seed: int | str, trace: Trace | None, scenario: Scenario) -> None:
         self.seed = seed
@@ -62,12 +62,18 @@ class Stage:
         self.trace = trace
         self.cluster: Cluster | None = None
         self.told: list[str] = []
-        """Lines for people: what this run was meant to show."""
+        """Human-readable notes about what the run demonstrated."""
         self.rng = stream_of(seed, "story")
 
     def make(self, nodes: int, *, changes: dict[str, Any] | None = None, waits: bool = True, **options: Any) -> Cluster:
-        """A started cluster that takes commands (at once, unless it `waits`). `changes`: of the settings; `options`: of
-        `Cluster`."""
+        """Create and start the scenario's cluster.
+
+        Args:
+            nodes: The cluster size.
+            overrides: Engine settings to change.
+            wait: Whether to run until the cluster can serve clients.
+            **options: Further arguments for `SimCluster`.
+        """
         subject = SUBJECTS[self.scenario.engine]
         cluster = Cluster(
             self.seed,
@@ -87,21 +93,21 @@ class Stage:
         return cluster
 
     def check(self, holds: bool, text: str) -> None:
-        """What this story demands.
+        """Assert a scenario-specific condition.
 
         Raises:
-            Violation: it does not hold.
+            InvariantError: The condition is false.
         """
         if not holds:
             where = describe(self.cluster) if self.cluster is not None else ""
             raise Violation(f"STORY: {text}. {where}")
 
     def tell(self, text: str) -> None:
-        """Say something to whoever runs this scenario by hand."""
+        """Add a note to the output of `paxossim scenario`."""
         self.told.append(text)
 
     def progress(self, cluster: Cluster, requests: int = 5, bound_ms: int | None = None) -> int:
-        """Run until `requests` more requests are answered; the time that took."""
+        """Run until `requests` more requests succeed, and return the elapsed virtual milliseconds."""
         goal = cluster.answered() + requests
         return cluster.run_until(
             lambda: cluster.answered() >= goal,
@@ -111,20 +117,20 @@ class Stage:
 
 
 LOAD = Habits(requests=100_000, think_ms=60, accounts=6)
-"""Clients that go on until the story ends."""
+"""A workload that lasts until the scenario ends."""
 
 PIPELINED = Habits(requests=100_000, think_ms=60, accounts=6, outstanding=8)
 
 
 def run_scenario(one: Scenario, seed: int | str, trace: Trace | None = None) -> Run:
-    """Play a scenario under a seed and report."""
+    """Run a scenario with one seed, and return the result, including any failure."""
     stage = Stage(f"{one.name}/{seed}", trace, one)
     run = Run(seed if isinstance(seed, int) else 0)
     try:
         one.story(stage)
-    except OutputError:  # nobody reads the trace any more
+    except OutputError:  # The trace output was closed.
         raise
-    except Exception as error:  # whatever it is, it belongs to this scenario
+    except Exception as error:  # Report any exception as a failure of this run.
         run.error = str(error) if isinstance(error, Violation) else f"CRASH: {error!r}"
         run.where = traceback.format_exc()
     cluster = stage.cluster

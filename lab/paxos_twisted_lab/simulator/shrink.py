@@ -1,11 +1,11 @@
-"""The shortest run in which a missing rule does harm, so short that people can follow it.
+"""Search for a minimal counterexample to a mutant.
 
-First a search: many runs of a small world, where whoever proposes something may die a moment later, after few or none
-have heard of it. Then everything is left out that the harm does not need: deaths and messages, in halves, quarters …
-while it still happens. [Zeller, Hildebrandt: Simplifying and isolating failure-inducing input, IEEE TSE 28(2), 2002]
+The search runs a small cluster in which a proposer may crash after its proposal has reached few peers or none. Delta
+debugging then removes crashes and messages, in halves, quarters and so on, for as long as the violation persists.
+[Zeller, Hildebrandt: Simplifying and isolating failure-inducing input, IEEE TSE 28(2), 2002]
 
-What is left out must not change the rest. So every message and every write takes a millisecond, and the fate of a
-message follows from its name: who says what to whom, and how often it was said before.
+Removing one event must not perturb the others. Latencies are therefore constant, and each random choice about a message
+is seeded by its sender, receiver, type and occurrence number.
 """
 
 import random
@@ -28,31 +28,31 @@ from paxos_twisted_lab.simulator.reduced_limits import SMALL, small
 from paxos_twisted_lab.simulator.trace import Trace
 
 RUNS_MAX: Final = 40
-"""Runs that the search may take."""
+"""The maximum number of seeds to search."""
 
 MORE_RUNS: Final = 4
-"""After the first run that fails. The shortest that fails is shortened."""
+"""The number of further seeds to try after the first failure. The shortest failing run is then shrunk."""
 
 FIRST_SEEDS: Final = {"any-vrnd": 227, "phase1-minority": 49}
-"""Where the search begins, if a longer one has found an easy run there. Else at 0."""
+"""Starting seeds that are known to give a simple counterexample, by mutant. The default is 0."""
 
 END_MS: Final = 900
-"""Virtual time of a run."""
+"""The duration of a run in virtual time."""
 
 LATER_MS: Final = 50
-"""A shortened run may take this much longer until it fails."""
+"""How much later than the original a shrunk run may fail."""
 
 NODES: Final = 3
 
 HASTE: Final = {"heartbeat_ms": 20, "delay_ms": 80, "delta_ms": 0, "phase1_ms": 40, "phase2_ms": 40}
-"""Short timeouts, so that much happens in a run."""
+"""Short timeouts, so that several elections fit into one run."""
 
 ABSENT: Final = frozenset({"rot", "forgetful disks", "frames", "quota", "reads"})
-"""Stress of mutants (see `plan_for`) that a small world does not have."""
+"""Stress profiles (see `make_mutant_plan`) that the small cluster cannot reproduce."""
 
 
 class More(NamedTuple):
-    """What a small world has for rules that need it."""
+    """Adjustments to the small cluster for one stress profile."""
 
     limits: Limits = SMALL
     habits: Mapping[str, Any] = {}
@@ -64,37 +64,42 @@ MORE: Final = {
     "sessions": More(small(sessions_per_shard=1, shards=1), cluster={"session_expiry": 3}),
     "series": More(habits={"series_share": 0.8, "series_length_max": 3}),
 }
-"""By their stress."""
+"""The adjustments by stress profile."""
 
 Item = tuple[Any, ...]
-"""What can be left out: a message (from, to, kind, how many of these before), or the death that follows the proposal
-of a node: ("death", node, how many of its proposals before)."""
+"""The key of a removable event.
+
+A message is (source, destination, type, occurrence). A crash after a proposal is ("crash", node, proposal index), and a
+power loss after a message is ("power", *message key).
+"""
 
 
 class Small(NamedTuple):
-    """What became of one run of the small world."""
+    """The result of one run of the small cluster."""
 
     error: str
-    """The violation; "": everything held."""
+    """The violation message, or "" if all invariants held."""
     items: tuple[Item, ...]
-    """What happened, and could be left out."""
+    """The removable events that occurred."""
     end_ms: int = 0
-    """Virtual time."""
+    """The virtual time at which the run ended."""
 
 
 class Shortest(NamedTuple):
-    """A run that can be repeated: `run_small`."""
+    """A failing run and the arguments with which `run_small_cluster` reproduces it."""
 
     seed: int
     without: frozenset[Item]
     run: Small
     is_patient: bool = True
-    """See `Invariants`."""
+    """The value of `Invariants.is_lenient` for the run."""
 
 
 def find(one: Mutant) -> Shortest | None:
-    """A short run in which the rule is missed, about as short as it gets: one in which clients see harm, or else one in
-    which a node breaks its word. None: this rule needs a larger world."""
+    """Find and shrink a failing run, or return None if the small cluster does not expose the mutant.
+
+    A run with visible consequences is preferred to one that only breaches a protocol rule.
+    """
     if one.scenario or one.stress in ABSENT:
         return None
     broken: list[Shortest] = []
@@ -112,7 +117,7 @@ def find(one: Mutant) -> Shortest | None:
 
 
 def _shortened(one: Mutant, best: Shortest) -> Shortest:
-    """Delta debugging: as little as still breaks the same property."""
+    """Remove events by delta debugging for as long as the same invariant is violated."""
     size = max(len(best.run.items) // 2, 1)
     while True:
         at, is_shorter = 0, False
@@ -137,7 +142,7 @@ def run_small(
     *,
     is_patient: bool = True,
 ) -> Small:
-    """Run the small world once, without a rule and without some of what would happen."""
+    """Run the small cluster with the mutant applied and the `excluded` events suppressed."""
     more = MORE.get(one.stress, More())
     with applied(one):
         world = _SmallWorld(one, seed, without, trace, more)
@@ -146,7 +151,7 @@ def run_small(
 
 
 class _SmallWorld:
-    """Three nodes and some clients. There is always a majority, but not always the same one."""
+    """Three nodes and a few clients. A majority is always up, but its composition changes."""
 
     def __init__(
         self,
@@ -159,12 +164,12 @@ class _SmallWorld:
         self._seed, self._without = seed, without
         self._names: Counter[Item] = Counter()
         self._proposals: dict[tuple[NodeId, int], int] = {}
-        """(node, slot) -> how many other proposals it had made before."""
+        """Maps (node, slot) to the index of that proposal within the run."""
         self._items: list[Item] = []
         self._dead: NodeId | None = None
         is_slow = self._draw("disks").random() < 0.3
         self._haste = 0.3 if is_slow else 0.0
-        """How often a node loses power when it has said something, and its disk may not have it."""
+        """The probability that a node loses power between sending a message and its next fsync."""
         self.cluster = Cluster(
             f"small {seed}",
             nodes=NODES,
@@ -193,16 +198,16 @@ class _SmallWorld:
                 cluster.run(min(LATER_MS, end_ms - cluster.scheduler.now_ms))
         except Violation as violation:
             error = str(violation)
-        except Exception:  # a node ends itself: no client sees harm in that
+        except Exception:  # A node that stops on its own assertion is not a counterexample.
             return Small("", ())
         return Small(error, tuple(self._items), cluster.scheduler.now_ms)
 
     def _draw(self, *name: object) -> random.Random:
-        """A source of randomness that follows from a name."""
+        """Create a random generator that depends only on the seed and `name`."""
         return random.Random(f"{self._seed} {name}")
 
     def _fate(self, src: NodeId, dst: NodeId, message: Any) -> int | None:
-        """Whether a message arrives: None, if not."""
+        """Return None to drop a message or 0 to deliver it, possibly scheduling a power loss for its sender."""
         if isinstance(message, DAILY) or not self.cluster.network.links[src, dst].is_up:
             return 0
         kind = type(message).__name__
@@ -220,7 +225,7 @@ class _SmallWorld:
         return 0
 
     def _unheard(self, src: NodeId, slot: int) -> tuple[NodeId, ...]:
-        """Who never hears of a proposal. If there is somebody, the proposer dies, or one who has heard of it."""
+        """Choose the peers that miss a proposal, and schedule the crash that accompanies the loss."""
         is_new = (src, slot) not in self._proposals
         number = self._proposals.setdefault((src, slot), len(self._proposals))
         chance, death = self._draw(src, number), ("death", src, number)
@@ -235,7 +240,7 @@ class _SmallWorld:
         return unheard
 
     def _die(self, node: NodeId, chance: random.Random, how: Callable[[NodeId], object] | None = None) -> None:
-        """It comes back after a moment, or when the next one dies: it has missed what the others did."""
+        """Take a node down until a random delay has passed or another node fails."""
         cluster, back = self.cluster, self._dead
         if back != node:
             (how or chance.choice((cluster.kill, cluster.kill, cluster.cut_power, cluster.freeze)))(node)

@@ -1,4 +1,4 @@
-"""TCP connections in memory, from the programs of users to nodes: bytes arrive in order, and late."""
+"""In-memory TCP connections between clients and nodes, with ordered delivery and random latency."""
 
 import random
 from collections import deque
@@ -16,21 +16,21 @@ from paxos_twisted_lab.simulator.scheduler import Action, Scheduler
 LATENCY_MS: Final = (1, 3)
 
 RETRY_MS: Final = 200
-"""What got lost is sent again after this time."""
+"""The retransmission interval for lost packets."""
 
 
 class Host(Protocol):
-    """A machine that can be dialled."""
+    """A host that accepts client connections."""
 
     is_running: bool
-    """A process listens there, which may be frozen."""
+    """Whether a process is listening. It may be paused."""
 
     def accept(self, socket: "Socket") -> None:
-        """Give a new connection its protocol."""
+        """Attach a protocol to a new connection."""
         ...
 
     def hand_over(self, action: Action) -> None:
-        """Run an action in the process, as soon as it can."""
+        """Run `action` in the process, deferring it while the process is paused."""
         ...
 
 
@@ -39,7 +39,7 @@ def _failure(reason: type[Exception]) -> Failure:
 
 
 class Line:
-    """One direction of a connection. While it is cut, what was sent is lost, and sent again until it gets through."""
+    """One direction of a connection. While it is cut, packets are retransmitted until they get through."""
 
     __slots__ = ("_due_ms", "_is_cut", "_is_stuck", "_late", "_packets", "_rand", "_scheduler")
 
@@ -48,12 +48,12 @@ class Line:
         self._rand = rng.random
         self._is_cut = is_cut
         self._packets: deque[Action] = deque()
-        self._due_ms = 0  # when the newest one arrives
-        self._is_stuck = False  # the oldest one was lost
-        self._late = 0  # it, and those behind it that would have arrived since
+        self._due_ms = 0  # Arrival time of the latest packet.
+        self._is_stuck = False  # Whether the oldest packet awaits retransmission.
+        self._late = 0  # Packets that are due but blocked, including the oldest.
 
     def send(self, arrival: Action) -> None:
-        """Let something arrive, behind everything that was sent before."""
+        """Schedule a packet's arrival after that of all earlier packets."""
         low, high = LATENCY_MS
         self._due_ms = max(self._due_ms, self._scheduler.now_ms + low + int(self._rand() * (high - low + 1)))
         self._packets.append(arrival)
@@ -78,7 +78,7 @@ class Line:
 
 
 class Socket:
-    """One end of a connection, as its protocol sees it. [ITCPTransport, IPushProducer]"""
+    """One end of a connection, implementing a subset of `ITCPTransport` and `IPushProducer`."""
 
     other: "Socket"
     protocol: Any
@@ -86,10 +86,17 @@ class Socket:
     def __init__(
         self, scheduler: Scheduler, line: Line, run: Callable[[Action], object], note: Callable[[bytes], None]
     ) -> None:
-        """`line` leads to the other end. `run` runs what the protocol does. `note` is shown what is sent."""
+        """Create an open socket.
+
+        Args:
+            scheduler: The simulation's scheduler.
+            pipe: The pipe to the other end.
+            dispatch: Runs protocol callbacks in the owning process.
+            on_send: Receives all data that is written.
+        """
         self.is_open = True
         self.who: Who | None = None
-        """Who is at the other end, as if a certificate had said so."""
+        """The authenticated peer, standing in for a TLS client certificate."""
         self._scheduler = scheduler
         self._line = line
         self._run = run
@@ -97,72 +104,71 @@ class Socket:
         self._is_reading = True
         self._unread: deque[Action] = deque()
 
-    # What protocols call
+    # Transport interface
 
     def write(self, data: bytes) -> None:
-        """Send."""
         if self.is_open:
             self._note(data)
             self._line.send(partial(self.other.on_data, data))
 
     def loseConnection(self) -> None:
-        """Close, behind what was written."""
+        """Close the connection after the data already written."""
         self._close(self.other.on_end, ConnectionDone)
 
     def abortConnection(self) -> None:
-        """Close at once."""
+        """Reset the connection."""
         self._close(self.other.on_reset, ConnectionAborted)
 
     def loseWriteConnection(self) -> None:
-        """Say nothing more, but listen."""
+        """Half-close the connection, and keep reading."""
         self._line.send(self.other.on_end)
 
     def pauseProducing(self) -> None:
-        """Read nothing."""
+        """Stop reading, and buffer incoming data."""
         self._is_reading = False
 
     def resumeProducing(self) -> None:
-        """Read again, first what has come meanwhile."""
+        """Resume reading, starting with the buffered data."""
         self._is_reading = True
         self._scheduler.after(0, self._catch_up)
 
     def getPeer(self) -> None:
-        """Nobody asks where it is."""
+        """Return None, because simulated sockets have no address."""
 
     def registerProducer(self, producer: object, streaming: bool) -> None:
-        """There is always room for what is written."""
+        """Do nothing, because the send buffer is unbounded."""
 
     def unregisterProducer(self) -> None:
-        """As above."""
+        """Do nothing, because producers are not tracked."""
 
     def setTcpNoDelay(self, enabled: bool) -> None:
-        """Nothing is delayed."""
+        """Do nothing, because Nagle's algorithm is not simulated."""
 
     def setTcpKeepAlive(self, enabled: bool) -> None:
-        """Nobody is silent for that long."""
+        """Do nothing, because keepalives are not simulated."""
 
-    # What happens to it
+    # Simulation events
 
     def vanish(self, *, is_told: bool) -> None:
-        """The process is gone. Its machine tells the other end, if it still can."""
+        """Close the socket without notifying its protocol, as when the process exits."""
         if self.is_open:
             self.is_open = False
             if is_told:
                 self._line.send(self.other.on_end)
 
     def on_data(self, data: bytes) -> None:
-        """Bytes have arrived."""
+        """Deliver incoming data, or send a reset if the socket is closed."""
         if self.is_open:
             self._read(partial(self._take, data))
         else:
-            self._line.send(self.other.on_reset)  # also from a machine that has started again and knows nothing
+            self._line.send(self.other.on_reset)  # A rebooted host does the same.
 
     def on_end(self) -> None:
-        """The other end has closed."""
+        """Handle an orderly close by the peer."""
         self._read(partial(self._end, ConnectionDone))
 
     def on_reset(self) -> None:
-        """The other end is gone."""
+        """Handle a connection reset."""
         self._run(partial(self._end, ConnectionLost))
 
     def _read(self, action: Action) -> None:
@@ -188,12 +194,12 @@ class Socket:
     def _end(self, reason: type[Exception]) -> None:
         if self.is_open:
             self.is_open = False
-            self._line.send(self.other.on_end)  # it may have said its last words only
+            self._line.send(self.other.on_end)  # The peer may have only half-closed.
             self.protocol.connectionLost(_failure(reason))
 
 
 class Endpoint:
-    """The way from a user to a node. [IStreamClientEndpoint]"""
+    """An `IStreamClientEndpoint` that connects a simulated client to a node."""
 
     def __init__(
         self,
@@ -206,7 +212,7 @@ class Endpoint:
         note: Callable[[str, bytes], None] = lambda way, data: None,
         who: Who | None = None,
     ) -> None:
-        """`note` is shown what is sent, "->" to the node or "<-" from it."""
+        """Create an endpoint. `on_send` receives all data with its direction: "->" to the node or "<-" from it."""
         self._scheduler = scheduler
         self._rng = rng
         self._host = host
@@ -216,7 +222,7 @@ class Endpoint:
         self._who = who
 
     def connect(self, protocolFactory: Any) -> Deferred[Any]:
-        """Connect a protocol that the factory builds. Fires with it; cancel it to give up."""
+        """Connect, and return a cancelable Deferred that fires with the protocol."""
         done: Deferred[Any] = Deferred()
         there = Line(self._scheduler, self._rng, self._is_cut)
         back = Line(self._scheduler, self._rng, self._is_cut_back)
@@ -233,7 +239,7 @@ class Endpoint:
             back.send(partial(made, near))
 
         def made(near: Socket) -> None:
-            if done.called:  # given up meanwhile
+            if done.called:  # The attempt was canceled.
                 near.vanish(is_told=True)
                 return
             near.protocol = protocolFactory.buildProtocol(None)

@@ -1,4 +1,4 @@
-"""Many short random runs: one seed, one cluster, one mix of faults. A failing seed says how to replay itself."""
+"""Swarm testing: many short runs, each with a cluster, workload and fault mix derived from its seed."""
 
 import multiprocessing
 import signal
@@ -26,23 +26,23 @@ from paxos_twisted_lab.simulator.reduced_limits import small
 from paxos_twisted_lab.simulator.trace import Trace
 
 SEARCH_EVERY = 20
-"""Every so many seeds the general linearizability search runs, too."""
+"""The general linearizability search runs on seeds that are multiples of this number."""
 
 
 SELF_CHECK_EVERY = 16
-"""See `Cluster.self_check_every`. Every replica is checked some twenty times a virtual second."""
+"""The value of `SimCluster.self_check_interval`, which gives about 20 checks per replica and virtual second."""
 
 
 class World(msgspec.Struct, frozen=True):
-    """What is simulated: a seed means one run of one world."""
+    """The parameters that, together with a seed, determine a run."""
 
     engine: str = "multipaxos"
     application: str = "bank"
     nodes: int = 0
-    """0: drawn from the seed."""
+    """The cluster size, or 0 to derive it from the seed."""
 
     def options(self) -> str:
-        """As on the command line, as far as they are not the defaults."""
+        """Format the non-default values as command-line options, each with a leading space."""
         words = []
         if self.engine != "multipaxos":
             words.append(f" --engine {self.engine}")
@@ -57,13 +57,13 @@ MULTIPAXOS_BANK = World()
 
 
 class Run(msgspec.Struct):
-    """What became of one seed."""
+    """The outcome and statistics of one run."""
 
     seed: int
     error: str = ""
-    """Empty: everything held. Else the violation, first."""
+    """The failure message, or "" if all invariants held."""
     where: str = ""
-    """Traceback of the error."""
+    """The formatted traceback of the failure."""
     nodes: int = 0
     slots: int = 0
     events: int = 0
@@ -71,23 +71,23 @@ class Run(msgspec.Struct):
     leader_changes: int = 0
     virtual_ms: int = 0
     settled_ms: int = 0
-    """Virtual time from the last fault's end until everything was answered and all nodes were level."""
+    """The virtual time from healing all faults until the cluster was quiescent."""
     tail: tuple[str, ...] = ()
-    """The end of the trace, when there was one."""
+    """The last lines of the raw trace, if tracing was enabled."""
     told: tuple[str, ...] = ()
-    """What a named scenario has to say to people."""
+    """The human-readable notes of a scenario."""
 
 
 SMALL_FRAMES = {"run_bytes": 100, "window_bytes": 300, "catch_up_bytes": 300, "ahead_bytes": 600, "frame_bytes": 2000}
-"""As if a few commands filled a window, and a few windows a frame, in the proportions of real nodes."""
+"""Scaled-down limits at which a few commands fill a window and a few windows fill a frame."""
 
 
 SMALL_ROOM = {"log_kept_bytes": 1500, "run_bytes": 200, "window_bytes": 600, "catch_up_bytes": 300, "ahead_bytes": 1000}
-"""As if a few hundred commands filled what a log may take, and fewer what a node may keep for later."""
+"""Scaled-down limits at which a few hundred commands fill the retained log, and fewer the out-of-order buffer."""
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """What a seed means."""
+    """The cluster, workload and faults of one run."""
 
     engine: str
     application: str
@@ -104,13 +104,13 @@ class Plan(msgspec.Struct, frozen=True):
     limits: Limits
     reads_take_slots: bool
     rules: tuple[Rule, ...] = ()
-    """Message faults from the beginning until everything is healed."""
+    """Message faults that stay active until the final healing."""
     has_life: bool = False
-    """Beside the faults members and versions change, and backups are restored."""
+    """Whether a second nemesis performs membership changes, upgrades and backups."""
 
 
 def draw_plan(cluster_seed: int, world: World = MULTIPAXOS_BANK) -> Plan:
-    """Draw cluster, load and faults from a seed."""
+    """Derive the cluster, workload and faults from a seed."""
     rng = stream_of(cluster_seed, "plan")
     rand = rng.random
     drawn = (3, 3, 3, 5, 5, 7)[int(rand() * 6)]
@@ -124,7 +124,7 @@ def draw_plan(cluster_seed: int, world: World = MULTIPAXOS_BANK) -> Plan:
     mix = Mix().drawn(rng, stream_of(cluster_seed, "forgetful disks"))
     if rand() < 0.12 and subject.survives_rot(settings):
         mix = msgspec.structs.replace(mix, rot=0.6)
-    # From a source of its own: whatever else a seed means does not depend on it.
+    # Separate generators keep these choices from affecting the rest of the plan. Their names are part of the seed.
     rand_series = stream_of(cluster_seed, "series").random
     series_share = (0.0, 0.05, 0.3, 0.8)[int(rand_series() * 4)]
     if APPLICATIONS[world.application].state_machine().series_type is None:
@@ -139,13 +139,13 @@ def draw_plan(cluster_seed: int, world: World = MULTIPAXOS_BANK) -> Plan:
         clients=clients,
         habits=Habits(
             requests=requests // clients,
-            # With one slot at a time, more than this would wait longer than clients have patience.
+            # With alpha = 1, more concurrent requests would queue for longer than the client timeout.
             outstanding=min((1, 1, 4, 16)[int(rand() * 4)], 4 if alpha == 1 else 16),
             think_ms=10 + int(rand() * 90),
             timeout_ms=300 + int(rand() * 500),
             accounts=2 + int(rand() * 8),
             series_share=series_share,
-            # With few slots at a time long series would fill them for longer than clients have patience.
+            # With alpha = 1, a long batch would block the log for longer than the client timeout.
             series_length_max=20 if alpha > 1 else 4,
             own_share=0.0 if subject.has_leader else (0.0, 0.5, 0.9, 1.0)[int(rand() * 4)],
             give_up_share=(0.03, 0.03, 0.3)[int(rand() * 3)],
@@ -189,7 +189,7 @@ def draw_plan(cluster_seed: int, world: World = MULTIPAXOS_BANK) -> Plan:
 
 
 def run_seed(seed: int, trace: Trace | None = None, plan: Plan | None = None, world: World = MULTIPAXOS_BANK) -> Run:
-    """Run one seed and report; what goes wrong in the cluster is not raised. `plan`: another than the seed's own."""
+    """Run one seed and return the result, including any failure. `plan` overrides the seed's own plan."""
     plan = plan or draw_plan(seed, world)
     run = Run(seed, nodes=plan.nodes)
     cluster = Cluster(
@@ -208,7 +208,7 @@ def run_seed(seed: int, trace: Trace | None = None, plan: Plan | None = None, wo
     )
     try:
         cluster.start()
-        if cluster.stream("beginning").random() < 0.8:  # else clients and faults come while it begins
+        if cluster.stream("beginning").random() < 0.8:  # Otherwise clients and faults overlap with the bootstrap.
             cluster.run_until(cluster.serves, 2000, "a new cluster begins")
         cluster.add_clients(plan.clients, plan.habits)
         for rule in plan.rules:
@@ -220,12 +220,13 @@ def run_seed(seed: int, trace: Trace | None = None, plan: Plan | None = None, wo
         cluster.run(plan.duration_ms)
         run.faults = nemesis.faults
         run.settled_ms = cluster.finish()
-        if seed % SEARCH_EVERY == 0 and cluster.model.application.format == NEWEST:  # it knows no other
+        # The checker's model does not cover the hypothetical next format.
+        if seed % SEARCH_EVERY == 0 and cluster.model.application.format == NEWEST:
             history = parts_of_series(cluster.history, cluster.workload.application().series_type)
             search_order(history, cluster.workload.checker())
-    except OutputError:  # nobody reads the trace any more
+    except OutputError:  # The trace output was closed.
         raise
-    except Exception as error:  # whatever it is, it belongs to this seed
+    except Exception as error:  # Report any exception as a failure of this seed.
         run.error = str(error) if isinstance(error, Violation) else f"CRASH: {error!r}"
         run.where = traceback.format_exc()
     run.slots = len(cluster.model.results)
@@ -238,7 +239,7 @@ def run_seed(seed: int, trace: Trace | None = None, plan: Plan | None = None, wo
 
 
 class Summary(msgspec.Struct):
-    """A swarm so far."""
+    """Aggregate statistics of the runs so far."""
 
     runs: int = 0
     slots: int = 0
@@ -252,7 +253,7 @@ class Summary(msgspec.Struct):
     failures: list[Run] = []
 
     def add(self, run: Run) -> None:
-        """Count one run."""
+        """Add one run to the totals."""
         self.runs += 1
         self.slots += run.slots
         self.events += run.events
@@ -265,7 +266,7 @@ class Summary(msgspec.Struct):
             self.failures.append(run)
 
     def text(self) -> str:
-        """One line for people."""
+        """Format the totals on one line."""
         rate = self.runs / self.seconds if self.seconds else 0.0
         return (
             f"{self.runs} seeds, {len(self.failures)} failed, {rate:.1f} seeds/s, {self.slots} slots, "
@@ -282,7 +283,7 @@ def run_swarm(
     failures_max: int = 10,
     world: World = MULTIPAXOS_BANK,
 ) -> Summary:
-    """Run all seeds on `jobs` processes; give up after `failures_max` failures."""
+    """Run the seeds on `jobs` processes, stopping after `failures_max` failures."""
     summary = Summary()
     start = time.perf_counter()
     for run in _runs(seeds, jobs, world):
@@ -305,7 +306,7 @@ def _runs(seeds: range, jobs: int, world: World) -> Iterator[Run]:
 
 
 def workers(count: int) -> Pool:
-    """Processes that run what runs here, also where something is replaced. Ctrl-C reaches only this one."""
+    """Create a pool of forked workers, which inherit any active patches and do not receive SIGINT."""
     before = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
     try:
         return multiprocessing.get_context("fork").Pool(count)

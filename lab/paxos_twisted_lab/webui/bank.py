@@ -1,7 +1,7 @@
-"""The bank on the page: three clients, each with a session of its own through the client library.
+"""The web UI's bank view: three clients, each with its own client library session.
 
-A page says {"client": 0, "number": 7, "words": "transfer 1 2 30"}, in the words of `bankclient`. The answer has the
-same number.
+The browser sends `{"client": 0, "id": 7, "command": "transfer 1 2 30"}`, using the command syntax of `bankclient`. The
+reply carries the same ID.
 """
 
 from collections.abc import Coroutine
@@ -27,16 +27,16 @@ CLIENTS: Final = 3
 
 
 class BankPart:
-    """Serves pages with the bank in a folder."""
+    """Session factory for the bank view of the cluster in a directory."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
 
     def __call__(self, tell: Tell) -> Session:
-        """A page has come.
+        """Create a session for a new connection.
 
         Raises:
-            ValueError: there is no bank.
+            ValueError: There is no cluster, or it does not run the bank.
         """
         config = open_cluster(self._directory).config
         if config.shared.application != Accounts.name:
@@ -48,7 +48,7 @@ class BankPart:
 
 
 class _Visit:
-    """One page."""
+    """The bank clients of one browser connection."""
 
     _log = Logger()
 
@@ -59,7 +59,6 @@ class _Visit:
         self._begin(self._come([connect(config, "bank") for _ in range(CLIENTS)]))
 
     def hear(self, message: Any) -> None:
-        """See `Session`."""
         match message:
             case {"client": int(client), "number": int(number), "words": str(words)} if 0 <= client < len(self._banks):
                 self._begin(self._serve(self._banks[client], number, words))
@@ -67,7 +66,6 @@ class _Visit:
                 raise ValueError(f"the bank does not understand {message!r}")
 
     def end(self) -> None:
-        """See `Session`."""
         self._tell = lambda message: None
         self._begin(self._open.aclose())
 

@@ -1,9 +1,10 @@
-"""The cluster of this machine on the page: what its nodes tell, and orders to break and to mend them.
+"""The web UI's cluster view: live recordings and fault injection for a local cluster.
 
-A page says {"ask": 2, "after": …} to hear what node 2 has noted since, or {"order": "kill", "node": 2}.
+The browser sends `{"poll": 2, "after": …, "id": 7}` to fetch node 2's recent activity, or `{"action": "kill", "node":
+2}` to inject or heal a fault.
 """
 # mypy: disallow-untyped-calls=False
-# (see paxos_twisted.server.web.http)
+# See paxos_twisted.server.web.http.
 
 from collections.abc import Coroutine
 from pathlib import Path
@@ -30,33 +31,34 @@ from paxos_twisted_lab.webui.server import Session, Tell
 ORDERS: Final = (KILL, FREEZE, *RULES, MEND)
 
 BUSY: Final = "busy"
-"""An order is being carried out."""
+"""The fault state of a node on which an action is in progress."""
 
 SILENT_S: Final = 5.0
-"""A frozen node does not answer."""
+"""The timeout for polling a node, which may be paused."""
 
 
 class ClusterPart:
-    """Serves pages that show the cluster in a folder."""
+    """Session factory for the live view of the cluster in a directory."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self._troubles: dict[NodeId, str] = {}  # CUT, SLOW, BUSY: what one does not see at the process
+        # Message faults and BUSY, which the process state does not reveal.
+        self._troubles: dict[NodeId, str] = {}
 
     def __call__(self, tell: Tell) -> Session:
-        """A page has come.
+        """Create a session for a new connection.
 
         Raises:
-            ValueError: there is no cluster.
+            ValueError: The cluster cannot be opened.
         """
         return _Visit(Processes(open_cluster(self._directory)), self._troubles, tell)
 
 
 def open_cluster(directory: Path) -> LocalCluster:
-    """The cluster in a folder.
+    """Open the local cluster in `directory`.
 
     Raises:
-        ValueError: there is none. The text says what to do.
+        ValueError: The cluster is missing, misconfigured or closed to anonymous HTTP reads.
     """
     try:
         cluster = LocalCluster(directory, dies_with_us=False)
@@ -71,7 +73,7 @@ def open_cluster(directory: Path) -> LocalCluster:
 
 
 class _Visit:
-    """One page."""
+    """The cluster view of one browser connection."""
 
     _log = Logger()
 
@@ -89,7 +91,6 @@ class _Visit:
         self._begin(self._find_rules())
 
     def hear(self, message: Any) -> None:
-        """See `Session`."""
         match message:
             case {"ask": int(node), "after": int(after), "number": int(number)} if node in self._members:
                 self._look()
@@ -100,7 +101,6 @@ class _Visit:
                 raise ValueError(f"the cluster does not understand {message!r}")
 
     def end(self) -> None:
-        """See `Session`."""
         self._tell = lambda message: None
         self._begin(self._pool.closeCachedConnections())
 
@@ -109,14 +109,14 @@ class _Visit:
         done.addErrback(lambda failure: self._log.failure("a page of the cluster could not be served", failure))
 
     async def _ask(self, node: NodeId, after: int, number: int) -> None:
-        """Tell what a node has noted; None: nobody listens there. `number`: of the question."""
+        """Forward a node's recording update to the browser, or None if the node is unreachable."""
         told = None
         place = f"http://{self._world.config.node(node).http}/reels?after={after}"
         try:
             answer = await self._agent.request(b"GET", place.encode()).addTimeout(SILENT_S, self._world.clock)
             told = msgspec.Raw(await readBody(answer).addTimeout(SILENT_S, self._world.clock))
         except TimeoutError:
-            return  # the page notices it, too
+            return  # The browser has its own timeout.
         except (ConnectError, ConnectionLost, ResponseFailed):
             pass
         self._tell({"number": number, "told": told})
@@ -124,7 +124,7 @@ class _Visit:
     async def _obey(self, order: str, node: NodeId) -> None:
         trouble = self._trouble(node)
         if trouble == BUSY or bool(trouble) != (order == MEND):
-            return  # somebody else was faster
+            return  # Another request changed the node's state first.
         self._troubles[node] = BUSY
         self._look()
         try:
@@ -140,24 +140,24 @@ class _Visit:
         self._look()
 
     def _trouble(self, node: NodeId) -> str:
-        """The order that has brought a node where it is; BUSY; or nothing."""
+        """Return the action that caused the node's current fault, `BUSY`, or "" if the node is healthy."""
         known = self._troubles.get(node, "")
         if known == BUSY:
             return BUSY
         state = self._world.cluster.state(node)
         if state == GONE:
-            self._troubles[node] = ""  # its next process knows no rules
+            self._troubles[node] = ""  # Fault rules do not survive a restart.
         return {GONE: KILL, FROZEN: FREEZE}.get(state, known)
 
     def _look(self) -> None:
-        """Tell what is wrong with the nodes, if that has changed."""
+        """Send the nodes' faults to the browser if they have changed."""
         troubles = {node: trouble for node in self._members if (trouble := self._trouble(node))}
         if troubles != self._told:
             self._told = troubles
             self._tell({"troubles": troubles})
 
     async def _find_rules(self) -> None:
-        """Somebody may have cut off a node before."""
+        """Load the message faults that were injected before this session started."""
         for node, status in (await self._world.status()).items():
             if isinstance(status, NodeStatus) and self._troubles.get(node) != BUSY:
                 self._troubles[node] = trouble_of(status.faults or ())

@@ -1,6 +1,6 @@
-"""A simulated cluster that somebody plays with. Time stands still until there is an order.
+"""An interactive simulated cluster in which virtual time advances only after the player's actions.
 
-Where the player is the network, Prepare, Promise, Accept and Learn wait on their links until he delivers or loses them.
+With manual delivery, Prepare, Promise, Accept and Learn messages are held until the player delivers or drops them.
 """
 
 from collections.abc import Callable, Mapping
@@ -28,26 +28,26 @@ from paxos_twisted_lab.simulator.recorder import Recorder
 from paxos_twisted_lab.simulator.trace import Trace
 
 EVENTS_MAX: Final = 30_000
-"""Of the simulator, in one game: some hundred orders. Each is answered with the film so far."""
+"""The event limit of a game, enough for a few hundred actions. It bounds the recording sent after each action."""
 
 KEPT: Final = (Prepare, Promise, Accept, Learn)
 
 CALM_MS: Final = 100
-"""So much of the film is before the first order; and who waits, waits at least so long."""
+"""The virtual time before the first action, and the minimum duration of a "wait" action."""
 
 NEVER_MS: Final = 10**7
 
 STEP_MS: Final = 12
-"""A message comes, its receiver writes something to its disk, and answers."""
+"""Enough time for a message to be delivered, persisted and replied to."""
 
 NEXT_MS: Final = 500
-"""Who is the network waits so long for the next message. After a death somebody has begun to ask for promises."""
+"""With manual delivery, the maximum wait for a new message. It is long enough for an election to start."""
 
 SERVED_MS: Final = 1500
-"""Else time passes until all clients are answered, but not longer."""
+"""With automatic delivery, the maximum time to run while waiting for replies."""
 
 SOME: Final = 5
-"""Who asks all the time is served again when he has so many answers."""
+"""The number of replies after which a background client counts as served again."""
 
 ACCOUNT: Final = 1
 
@@ -57,22 +57,22 @@ STRIKES: Final[Mapping[str, Callable[[Cluster, NodeId], object]]] = {
     "freeze": Cluster.freeze,
     "thaw": Cluster.thaw,
 }
-"""What can be done to a node, by the order that does it."""
+"""The cluster method for each action on a node's process."""
 
 
 class Setup(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The cluster with which a game begins."""
+    """The initial cluster of a game or lesson."""
 
     engine: str = "multipaxos"
     nodes: Annotated[int, Meta(ge=1, le=NODES_MAX)] = 3
     clients: Annotated[int, Meta(ge=0, le=8)] = 0
-    """Who ask for one transaction after the other."""
+    """The number of background clients that send deposits continuously."""
     network: bool = False
-    """The player is the network."""
+    """Whether the player delivers the Paxos messages."""
     asks_again: bool = True
-    """A client without an answer asks another node. Else it waits for ever where it has asked."""
+    """Whether a client may retry on other nodes. If not, it can reach only the node that it first contacted."""
     settings: dict[str, Any] = {}
-    """Of the engine, where they differ from the usual ones."""
+    """Engine settings that override the defaults."""
 
     def __post_init__(self) -> None:
         if self.engine not in SUBJECTS:
@@ -84,7 +84,7 @@ class Setup(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Kept(NamedTuple):
-    """A message that waits on its link."""
+    """A message that awaits manual delivery."""
 
     link: Link
     payload: bytes
@@ -92,14 +92,14 @@ class Kept(NamedTuple):
 
 
 class Game:
-    """One cluster. `rule`: it is switched off."""
+    """An interactive simulation, optionally with one safety rule disabled by `mutant`."""
 
     def __init__(self, title: str, setup: Setup, rule: Mutant | None = None) -> None:
         self.setup = setup
         self.kept: dict[int, Kept] = {}
-        """By their numbers, oldest first."""
+        """The held messages by ID, oldest first."""
         self.harm = ""
-        """The contradiction, if there is one: the game is over."""
+        """The description of the violation that ended the game, or ""."""
         self._is_over = False
         self._kept_count = 0
         self._cut: set[NodeId] = set()
@@ -118,7 +118,7 @@ class Game:
 
     def _made(self) -> Cluster:
         settings = SUBJECTS[self.setup.engine].settings
-        if self.setup.network:  # nobody repeats anything, and one slot is decided after the other
+        if self.setup.network:  # Disable retransmission, pipelining and thrifty mode.
             settings = msgspec.structs.replace(settings, phase1_ms=NEVER_MS, phase2_ms=NEVER_MS, alpha=1, thrifty=False)
         workload = Workload("bank")
         workload.draw = lambda rand, habits, client: BankOp(DEPOSIT, ACCOUNT, 10 * (client + 1))
@@ -143,19 +143,24 @@ class Game:
         habits = Habits(requests=requests, think_ms=20, timeout_ms=timeout_ms, give_up_share=0)
         return self.cluster.add_clients(count, habits)
 
-    # Orders
+    # Actions
 
     def obey(self, order: str) -> None:
-        """Do something, and let time pass until it has had its effect.
+        """Perform an action, and advance virtual time until it has taken effect.
 
-            ask, kill, start, freeze, thaw, cut, mend, wipe NODE
-                a number, leader, follower, dead, frozen, or first: who led at the beginning
-            deliver, lose MESSAGE
-                its number; or Accept, or Accept 3>1: the oldest one that is meant
-            ask all, wait, admit
+        The actions are::
+
+            request|kill|restart|pause|resume|partition|heal|wipe NODE
+            deliver|drop MESSAGE
+            request all
+            wait
+            admit
+
+        NODE is an ID or one of `leader`, `follower`, `down`, `paused` and `first` (the initial leader). MESSAGE is an
+        ID, or a pattern such as `Accept` or `Accept 3>1` that selects the oldest match.
 
         Raises:
-            ValueError: that cannot be done.
+            ValueError: The action is invalid, or the game has ended.
         """
         verb, _, what = order.partition(" ")
         if self.harm or self._is_over:
@@ -170,7 +175,7 @@ class Game:
                 code, _, text = str(violation).partition(": ")
                 self.harm = "A deposit was paid in twice." if code == "XO" else f"{text[:1].upper()}{text[1:]}."
                 self._tell("broken", self.harm)
-            except AssertionError as error:  # engines check themselves
+            except AssertionError as error:  # An engine's internal consistency check failed.
                 if self._rule is None:
                     raise
                 self._is_over = True
@@ -235,7 +240,7 @@ class Game:
             raise ValueError(f"there is no node {what!r} now")
         return meant[what][0]
 
-    # The network
+    # Manual delivery
 
     def _keep(self, link: Link, message: Any, payload: bytes) -> bool:
         if not isinstance(message, KEPT):
@@ -250,7 +255,7 @@ class Game:
                 return self.kept.pop(number)
         raise ValueError(f"no message {what!r} is under way")
 
-    # Time
+    # Virtual time
 
     def _let_time_pass(self, next_ms: int) -> None:
         cluster, seen = self.cluster, self._kept_count
@@ -265,14 +270,14 @@ class Game:
             cluster.run(STEP_MS)
 
     def _is_calm(self) -> bool:
-        """Whether all nodes that can speak with a majority know the same, and follow the same one; or there is none."""
+        """Return whether the connected nodes are caught up and agree on a leader, or are too few for a quorum."""
         machines = [self.cluster.nodes[node] for node in self.cluster.live() if node not in self._cut]
         engines = {one.node: one.engine for one in machines if one.engine is not None and not one.is_frozen}
         engines = {node: engine for node, engine in engines.items() if getattr(engine, "role", "") != "diverged"}
         if len(engines) <= self.setup.nodes // 2:
             return True
         reached = [engine.adu for engine in engines.values()]
-        if max(reached) - min(reached) > self.setup.clients:  # somebody has to catch up
+        if max(reached) - min(reached) > self.setup.clients:  # A node is still catching up.
             return False
         if not self.cluster.subject.has_leader:
             return all(engine.leader == node for node, engine in engines.items())
@@ -292,10 +297,10 @@ class Game:
                 said = f"has its answer: the account holds {asked.result.balance}."
             self._tell("answered", f"{_name(user)} {said}", time_ms=asked.end // 1_000_000)
 
-    # What the player sees
+    # State shown to the player
 
     def can(self, node: NodeId) -> list[str]:
-        """What makes sense at this node."""
+        """Return the actions that apply to a node in its current state."""
         machine = self.cluster.nodes[node]
         if not machine.is_running:
             return ["start"]
@@ -304,7 +309,7 @@ class Game:
         return ["ask", "kill", "freeze", "mend" if node in self._cut else "cut", "wipe"]
 
     def proposals(self) -> list[tuple[int, int, str]]:
-        """(slot, round, value) of all that was proposed."""
+        """Return (slot, round, description) for every proposal so far."""
         evidence = self.cluster.invariants
         assert isinstance(evidence, MultiPaxosInvariants)
         names = {user.client: _name(user).lower() for user in self.cluster.clients}
@@ -316,7 +321,7 @@ class Game:
         return found
 
     def film(self) -> Film:
-        """From the moment on at which the game began."""
+        """Return the recording since the start of the game."""
         film = self._recorder.film()
         film.start_ms = self._start_ms
         return film

@@ -1,4 +1,4 @@
-"""Lessons: sentences, a cluster, and tasks that are done on it. Each one is a YAML file, see docs/teaching.md."""
+"""Interactive lessons, each defined by a YAML file with an introduction, a cluster and a list of tasks."""
 
 from collections.abc import Iterable
 from pathlib import Path
@@ -14,51 +14,51 @@ from paxos_twisted_lab.webui.game import Game, Setup
 LESSONS: Final = Path(__file__).with_name("lessons")
 
 GAMES: Final = Path(__file__).with_name("games")
-"""Lessons with one task: to win, against an engine that lacks a rule."""
+"""The directory of games: lessons whose goal is to violate an invariant, usually with one rule disabled."""
 
 
 ORDERS: Final = ("ask", "ask all", "kill", "freeze", "cut", "wipe", "wait", "admit")
-"""What a lesson may offer. Whoever kills a node can start it again, and so on."""
+"""The actions that a lesson can enable. Restart, resume and heal are always available."""
 
 
 class Done(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """When a task is done: all that is said here holds."""
+    """The conditions that must all hold for a task to be complete."""
 
     answered: int = 0
-    """So many answers have come since the task began."""
+    """The minimum number of replies since the task started."""
     came: str = ""
-    """A message of this kind has arrived since then."""
+    """A message type that must have been delivered since the task started."""
     told: str = ""
-    """These words stand in the story since then."""
+    """An event that must have occurred since the task started: a `Transition` value or "violation"."""
     down: int | None = None
-    """So many nodes are down now."""
+    """The exact number of nodes that must be down."""
     waiting: int | None = None
-    """So many clients wait now."""
+    """The exact number of requests that must be awaiting a reply."""
 
 
 class Task(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Something to do."""
+    """One step of a lesson."""
 
     do: str
     done: Done
     then: str
-    """What the reader is told when it is done."""
+    """The text shown when the task is complete."""
     by: list[str]
-    """One way to do it, as orders of `Game.obey`."""
+    """A sequence of actions for `Game.perform` that completes the task."""
 
 
 class Lesson(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One file."""
+    """The contents of a lesson file."""
 
     title: str
     text: list[str]
-    """Paragraphs above the tasks."""
+    """The introductory paragraphs."""
     orders: list[str]
-    """Some of ORDERS."""
+    """The enabled subset of `ACTIONS`."""
     tasks: list[Task] = []
     cluster: Setup = Setup()
     rule: str = ""
-    """This one of `paxossim mutants` is switched off."""
+    """The name of the rule to disable, as listed by `paxossim mutants`, or ""."""
 
     def __post_init__(self) -> None:
         if unknown := set(self.orders) - set(ORDERS):
@@ -68,10 +68,10 @@ class Lesson(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def load(folders: Iterable[Path]) -> dict[str, Lesson]:
-    """All lessons, by the names of their files, in that order.
+    """Load the lessons in `directories`, keyed by file stem and sorted within each directory.
 
     Raises:
-        ValueError: one cannot be read. The text says which one, and why.
+        ValueError: A file is unreadable or invalid. The message names the file and the problem.
     """
     lessons = {}
     for folder in folders:
@@ -84,22 +84,22 @@ def load(folders: Iterable[Path]) -> dict[str, Lesson]:
 
 
 class Attempt:
-    """Somebody does a lesson, on a cluster of his own."""
+    """One player's progress through a lesson, on a private simulated cluster."""
 
     def __init__(self, lesson: Lesson) -> None:
         self.lesson = lesson
         self.game = Game(lesson.title, lesson.cluster, MUTANTS[lesson.rule] if lesson.rule else None)
         self.film = self.game.film()
-        """So far."""
+        """The recording up to the latest action."""
         self.done = 0
-        """Tasks."""
+        """The number of completed tasks."""
         self._begin_task()
 
     def _begin_task(self) -> None:
         self._seen = len(self.film.events), len(self.film.messages), _answers(self.film)
 
     def obey(self, order: str) -> None:
-        """See `Game.obey`. Maybe that does the task."""
+        """Perform an action, and advance to the next task if it completes the current one."""
         self.game.obey(order)
         self.film = self.game.film()
         if self.done < len(self.lesson.tasks) and self._is_done(self.lesson.tasks[self.done].done, self.film):
@@ -107,7 +107,7 @@ class Attempt:
             self._begin_task()
 
     def help(self) -> None:
-        """Do the task for him."""
+        """Perform the solution of the current task."""
         for task in self.lesson.tasks[self.done : self.done + 1]:
             for order in task.by:
                 self.obey(order)

@@ -1,4 +1,4 @@
-"""Serves lessons and games to the page."""
+"""The web UI's lesson and game views."""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -8,28 +8,28 @@ from paxos_twisted_lab.webui.lessons import Attempt, Lesson
 from paxos_twisted_lab.webui.server import Part, Session, Tell
 
 GAMES_MAX: Final = 10
-"""At once, in each part. Who begins another one ends the game that has rested for longest."""
+"""The maximum number of concurrent games per view. At the limit, the least recently active game is evicted."""
 
 
 def part(lessons: Mapping[str, Lesson]) -> Part:
-    """Lets people choose one of these, and do it."""
+    """Return a session factory that offers the given lessons."""
     players: dict[Player, None] = {}
     return lambda tell: Player(lessons, players, tell)
 
 
 class Player(Session):
-    """One open page."""
+    """The lesson or game of one browser connection."""
 
     def __init__(self, lessons: Mapping[str, Lesson], players: "dict[Player, None]", tell: Tell) -> None:
         self._lessons = lessons
         self._players = players
-        """Those who have a game. Who moved last stands last."""
+        """The sessions that have a game, from least to most recently active."""
         self._tell = tell
         self._attempt: Attempt | None = None
         tell({"lessons": [(name, lesson.title) for name, lesson in lessons.items()]})
 
     def hear(self, message: Any) -> None:
-        """The page sends {"begin": name}, {"order": "kill 2"} or {"help": true}."""
+        """Handle `{"start": name}`, `{"action": "kill 2"}` or `{"solve": true}`, and send the new state."""
         match message:
             case {"begin": str(name)}:
                 if name not in self._lessons:
@@ -48,7 +48,7 @@ class Player(Session):
         self._show(self._playing())
 
     def end(self) -> None:
-        """The page is gone, or somebody else needs the place."""
+        """Discard the game, on disconnection or eviction."""
         self._attempt = None
         self._players.pop(self, None)
 

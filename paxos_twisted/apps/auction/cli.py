@@ -1,4 +1,4 @@
-"""Auctions as their clients see them: bids in words, states in sentences, the bench."""
+"""Commands, output formatting and the benchmark workload for `auctionclient`."""
 
 import os
 import time
@@ -35,10 +35,10 @@ from paxos_twisted.common.parsing import parse_duration
 from paxos_twisted.common.sanitize import visible
 
 AUCTION: Final = "auction"
-"""The auction that is meant when none is named: the systems of our sources have one only."""
+"""The auction used when none is specified. The course assignments have only one auction."""
 
 INTEGER_MAX: Final = 2**63 - 1
-"""Larger numbers do not fit the wire. What the auction refuses below that, the auction itself refuses."""
+"""The largest integer in the wire format. The state machine enforces its own, lower limit."""
 
 COMMANDS: Final = {
     "/start": "open the auction: /start 45s, or /start open (until it is closed by hand)",
@@ -48,14 +48,14 @@ COMMANDS: Final = {
     "/help": "this list",
     "/quit": "leave (also Ctrl-D)",
 }
-"""What the screen understands besides bids and questions."""
+"""The commands of the interactive screen, with their help text."""
 
 
 def auction_name(text: str) -> str:
-    """Read the name of an auction.
+    """Parse an auction name.
 
     Raises:
-        ValueError: it is none.
+        ValueError: The name is empty, too long or contains unprintable characters.
     """
     name = text.strip()
     if not 0 < len(name) <= AUCTION_NAME_CHARACTERS_MAX or not is_name(name):
@@ -64,10 +64,10 @@ def auction_name(text: str) -> str:
 
 
 def amount(text: str) -> int:
-    """Read an amount.
+    """Parse a bid amount, ignoring the digit separators `_` and `'`.
 
     Raises:
-        ValueError: it is none.
+        ValueError: The text is not a 64-bit integer.
     """
     try:
         number = int(text.strip().replace("_", "").replace("'", ""))
@@ -79,10 +79,10 @@ def amount(text: str) -> int:
 
 
 def duration_ms(text: str) -> int:
-    """Read how long an auction is open.
+    """Parse an auction's duration into milliseconds, returning 0 for "open" (no deadline).
 
     Raises:
-        ValueError: it is no duration.
+        ValueError: The duration is malformed, zero or too long.
     """
     if text.strip() == "open":
         return 0
@@ -105,7 +105,7 @@ NAME: Final = Field("auction", "auction", auction_name)
 
 
 class AuctionSide(ClientSide):
-    """The client side of `paxos_twisted.apps.auction.state_machine`."""
+    """The command-line interface of the auction application."""
 
     application = "auction"
     unit = "operation"
@@ -127,7 +127,7 @@ class AuctionSide(ClientSide):
         self.bidder = f"{os.environ.get('USER') or 'bidder'}-{os.getpid()}"
         self._has_chosen = False
         self.line: Callable[[], str] = str
-        """What the screen shows of its auction in the bottom line."""
+        """A callback, set by the interactive screen, that returns the auction status for the toolbar."""
         self.verbs = (
             Verb(
                 "bid", (Field("amount", "amount", amount),), self.bid, "Bid AMOUNT in AUCTION.", "bid",
@@ -152,35 +152,32 @@ class AuctionSide(ClientSide):
 
     @property
     def words(self) -> dict[str, str]:
-        """What the screen completes."""
         return dict(COMMANDS)
 
     def toolbar(self) -> str:
-        """Who we are, and how the auction stands."""
         return self.line()
 
     # Operations
 
     def bid(self, amount: int, auction: str | None = None) -> Bid:
-        """A bid of ours."""
+        """Build a bid by this client's bidder, by default in the current auction."""
         return Bid(auction or self.auction, self.bidder, amount)
 
     def status(self, auction: str | None = None) -> Status:
-        """How it stands, for us."""
+        """Build a status query on behalf of this client's bidder."""
         return Status(auction or self.auction, self.bidder)
 
     def start(self, auction: str | None = None, duration: int = DURATION_MS) -> Start:
-        """Open it."""
+        """Build an operation that starts an auction lasting `duration` milliseconds."""
         return Start(auction or self.auction, duration)
 
     def close(self, auction: str | None = None) -> Close:
-        """Close it by hand."""
+        """Build an operation that closes an auction immediately."""
         return Close(auction or self.auction)
 
-    # Answers
+    # Results
 
     def say(self, op: AuctionOp, result: AuctionResult) -> str:
-        """How it stands."""
         match result:
             case BidResult(outcome="success"):
                 return f"success: {result.highest} is the highest bid"
@@ -194,7 +191,7 @@ class AuctionSide(ClientSide):
                 return f"refused: {visible(auction_refusal(op, result))}"
 
     def note(self, op: AuctionOp, result: AuctionResult) -> str:
-        """Where a list goes on."""
+        """Return the command for the next page of a truncated listing."""
         if isinstance(result, AuctionList) and not result.is_all:
             return f"there are more: auctions {result.auctions[-1].name}"
         return ""
@@ -202,19 +199,18 @@ class AuctionSide(ClientSide):
     # Options
 
     def verb_options(self, command: Function) -> Function:
-        """Who; the auction is an argument."""
+        """Add `--id`. Subcommands take the auction as a positional argument."""
         text = "Under which name to bid; else that of the user and the process.  [env: PAXOS_ID]"
         own = click.option("--id", "own_id", callback=self._keep, expose_value=False, envvar="PAXOS_ID", help=text)
         return own(command)
 
     def identity_options(self, command: Function) -> Function:
-        """Who bids, and where, for the other commands."""
+        """Add `--id` and `--auction` to a command that has no auction argument."""
         text = f"The auction to be in.  [default: {AUCTION}]"
         option = click.option("--auction", "own_auction", callback=self._keep, expose_value=False, help=text)
         return option(self.verb_options(command))
 
     def sign_in(self, user: str) -> None:
-        """Bid under this name."""
         if not self._has_chosen:
             self.bidder = user
 
@@ -230,7 +226,6 @@ class AuctionSide(ClientSide):
             raise click.BadParameter(str(error)) from error
 
     def bench_options(self, command: Function) -> Function:
-        """Who and where; and what is asked."""
         share = click.option(
             "--status-share",
             type=click.FloatRange(0, 100),
@@ -241,16 +236,14 @@ class AuctionSide(ClientSide):
         return self.identity_options(share(command))
 
     def workload_of(self, given: dict[str, Any]) -> Mapping[str, Any]:
-        """The auction and the share of questions."""
         return {"auction": self.auction, "status_share": given.pop("status_share")}
 
     def workload(self, seed: int, process: int, options: Mapping[str, Any]) -> "AuctionWorkload":
-        """Random bids."""
         return AuctionWorkload(seed, process, options)
 
 
 class AuctionWorkload:
-    """Bids that rise about as fast for all clients, so that many succeed and many fail; and questions."""
+    """A mix of status queries and bids that rise at a similar rate for all clients, so that many bids compete."""
 
     def __init__(self, seed: int, process: int, options: Mapping[str, Any]) -> None:
         self._rng = Random(f"{seed}/{process}")
@@ -259,7 +252,6 @@ class AuctionWorkload:
         self._amount = 0
 
     def next(self) -> AuctionOp:
-        """Draw one operation."""
         if self._rng.random() < self._share:
             return Status(self._auction, self._bidder)
         self._amount += self._rng.randrange(1, 20)
@@ -267,7 +259,7 @@ class AuctionWorkload:
 
 
 def status_sentence(status: AuctionStatus) -> str:
-    """How an auction stands, in one line."""
+    """Format an auction's status as one line."""
     name = visible(status.name)
     who = visible(status.bidder)
     highest = f"highest bid {status.highest} by {who}" if status.highest else "no bids"

@@ -1,11 +1,11 @@
-"""Why an auction did not do what it was asked, as sentences for people."""
+"""Human-readable messages for the auction's error codes."""
 
 from paxos_twisted.apps.auction.limits import AUCTION_BID_MAX
 from paxos_twisted.apps.auction.state_machine import AuctionError, AuctionOp, Bid, BidResult, Start
 
 
 def auction_refusal(op: AuctionOp, result: AuctionError | BidResult) -> str:
-    """Why a bid did not succeed, or an operation was not done."""
+    """Return the error message for a rejected operation or an unsuccessful bid."""
     name = getattr(op, "name", "")
     match result.error:
         case "unknown":

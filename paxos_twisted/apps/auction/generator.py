@@ -1,4 +1,4 @@
-"""Bidders, and operators who open and close."""
+"""Random auction operations for tests."""
 
 from collections.abc import Callable
 
@@ -7,10 +7,10 @@ from paxos_twisted.apps.generator import Habits, Users
 
 
 class AuctionUsers(Users):
-    """Mostly bids."""
+    """A generator of bids, mixed with queries and operations that start, close and remove auctions."""
 
     def draw(self, rand: Callable[[], float], habits: Habits, client: int) -> AuctionOp:
-        """An operation. Auctions last for a part of a simulated run, or until somebody closes them."""
+        """Generate an operation. Deadlines are short enough to expire during a simulation."""
         is_own = rand() < habits.own_share
         name = f"sale of {client}" if is_own else f"sale {int(rand() * habits.accounts)}"
         choice = rand()
@@ -25,5 +25,4 @@ class AuctionUsers(Users):
         return Remove(name) if rand() < 0.5 else Auctions()
 
     def readings(self, keys: int) -> list[AuctionOp]:
-        """The list, and each auction."""
         return [Auctions(), *(Status(f"sale {number}") for number in range(keys))]

@@ -1,8 +1,8 @@
-"""Auctions as the checker sees them: each auction is a part of the state of its own.
+"""The checker model for auctions, with one key per auction.
 
-Times are the proposers' and not known to clients, and an auction with a deadline ends by itself. So in this model an
-auction that has a deadline may be over from any moment on; the first answer that says so is that moment, and behind it
-no bid may succeed. What must hold whatever the clocks do is checked; that clocks are right is not.
+Clients do not know the timestamps that proposers assign, so the model allows an auction with a deadline to close at any
+time. Once a result reports it closed, no later bid may succeed. The model checks the properties that must hold
+regardless of clocks, but not clock accuracy.
 """
 
 from collections import Counter
@@ -29,20 +29,20 @@ from paxos_twisted.apps.auction.state_machine import (
 from paxos_twisted.apps.model import Operation, Rules, State
 
 NOWHERE: Final = ""
-"""The key of a list that can see none of the auctions of the history. No auction has this name."""
+"""The placeholder key for a listing whose range contains no auction in the history. It is not a valid name."""
 
 Part = tuple[AuctionOp, AuctionResult | None]
 
 
 ABSENT: Final = None
-"""There is no such auction."""
+"""The value of an auction that does not exist."""
 
 ANY: Final = "any"
-"""Nobody has looked at it since the history began, when the auctions were in use before."""
+"""The value of an auction that has not been observed yet, when the initial state is unknown."""
 
 
 class Row(NamedTuple):
-    """What is known of an auction; None where nobody has told."""
+    """The model's knowledge of an auction. Fields that have not been observed are None."""
 
     is_live: bool
     highest: int | None = None
@@ -52,32 +52,30 @@ class Row(NamedTuple):
     started: int | None = None
     deadline: int | None = None
     ended: int | None = None
-    """0 while it is live."""
+    """The closing time, or 0 while the auction is open."""
 
     @property
     def may_end(self) -> bool:
-        """It ends by itself some day."""
+        """Whether the auction is open and may have a deadline."""
         return self.is_live and self.deadline != 0
 
 
 Value = Row | str | None
-"""A Row, ABSENT or ANY."""
+"""An `AuctionState`, `ABSENT` or `ANY`."""
 
 
 class AuctionModel(Rules[AuctionOp, AuctionResult]):
-    """The rules of `paxos_twisted.apps.auction.state_machine.AuctionHouse` once more, without clocks, one auction at a
-    time."""
+    """An independent, clock-free specification of `AuctionHouse`."""
 
     application = AuctionHouse
 
     def __init__(self, *, fresh: bool = True) -> None:
-        """`fresh`: there were no auctions when the history began. Otherwise the first look at one is believed."""
         super().__init__(fresh=fresh)
-        self._known: list[str] = []  # every auction of the history, in order
-        self._reopened: set[str] = set()  # where the highest bid may have gone back to nothing
+        self._known: list[str] = []  # All auctions in the history, sorted.
+        self._reopened: set[str] = set()  # Auctions whose highest bid may have been reset.
 
     def prepare(self, operations: Sequence[Operation[AuctionOp, AuctionResult]]) -> None:
-        """Learn all auctions of a history: those that a list does not show do not exist."""
+        """Collect all auction names, so that an auction omitted from a listing can be checked for absence."""
         known: set[str] = set()
         openings: Counter[str] = Counter()
         for operation in operations:
@@ -88,11 +86,11 @@ class AuctionModel(Rules[AuctionOp, AuctionResult]):
             if isinstance(operation.result, AuctionList):
                 known.update(status.name for status in operation.result.auctions)
         self._known = sorted(known)
-        first = 1 if self.fresh else 0  # what was there before the history may have been opened once already
+        first = 1 if self.fresh else 0  # An auction may have been started before the history began.
         self._reopened = {name for name, count in openings.items() if count > first}
 
     def keys(self, op: AuctionOp, result: AuctionResult | None) -> tuple[Hashable, ...]:
-        """The auction; for a list all auctions of the history in its range."""
+        """Return the auction's name or, for a listing, every known name in its range."""
         if not isinstance(op, Auctions):
             return (op.name,)
         last = None
@@ -102,11 +100,9 @@ class AuctionModel(Rules[AuctionOp, AuctionResult]):
         return found or (NOWHERE,)
 
     def initial(self, key: Hashable) -> Hashable:
-        """Nothing, or anything."""
         return ABSENT if self.fresh or key == NOWHERE else ANY
 
     def step(self, state: State, op: AuctionOp, result: AuctionResult | None) -> State | None:
-        """Execute `op` where its auctions are like this, see `Model.step`."""
         if isinstance(op, Auctions):
             return self._list(state, op, result)
         value: Value = state[0]  # type: ignore[assignment]
@@ -127,7 +123,7 @@ class AuctionModel(Rules[AuctionOp, AuctionResult]):
         return None if after is _WRONG else (after,)
 
     def is_read(self, op: AuctionOp, result: AuctionResult | None) -> bool:
-        """What shows an auction that is open and did not open it; refusals. To see that it is over may be its end."""
+        """Return whether `op` is read-only. An operation that reports a closed auction may itself have closed it."""
         match result:
             case AuctionError():
                 return True
@@ -141,17 +137,16 @@ class AuctionModel(Rules[AuctionOp, AuctionResult]):
                 return isinstance(op, Status | Auctions)
 
     def rank(self, op: AuctionOp, result: AuctionResult) -> int | None:
-        """Bids that became the highest did so from the lowest to the highest, unless the auction was opened again."""
+        """Rank successful bids by amount, unless the auction may have been restarted."""
         if isinstance(op, Bid) and isinstance(result, BidResult) and result.outcome == "success":
             return None if op.name in self._reopened else op.amount
         return None
 
     def parts(self, op: AuctionOp, result: AuctionResult | None) -> Sequence[Part] | None:
-        """A list cannot be taken apart: that an auction is missing in it is no other operation's answer."""
+        """Return single-auction operations unchanged. Listings cannot be decomposed."""
         return None if isinstance(op, Auctions) else ((op, result),)
 
     def misfit(self, op: AuctionOp, result: AuctionResult) -> str | None:
-        """Why no auction house answers like that, however its auctions stand."""
         wrong = _misfit(op, result)
         return wrong and f"was answered {self.say_result(op, result)}: {wrong}"
 
@@ -171,10 +166,9 @@ class AuctionModel(Rules[AuctionOp, AuctionResult]):
             after.append(seen)
         return tuple(after)
 
-    # The language of history files and of explanations, see `Rules`.
+    # Formatting
 
     def say_op(self, op: AuctionOp) -> str:
-        """As `auctionclient` takes it."""
         match op:
             case Start(name=name, duration_ms=duration):
                 return f"start {name}" + (f" for {duration / 1000:g} s" if duration else "")
@@ -190,7 +184,6 @@ class AuctionModel(Rules[AuctionOp, AuctionResult]):
                 return f"remove {name}"
 
     def say_result(self, op: AuctionOp, result: AuctionResult) -> str:
-        """The answer in a few words."""
         match result:
             case BidResult(outcome=outcome, highest=highest, bidder=bidder):
                 return f"{outcome}, highest {highest} by {bidder or 'nobody'}"
@@ -203,7 +196,6 @@ class AuctionModel(Rules[AuctionOp, AuctionResult]):
                 return f"refused: {auction_refusal(op, result)}"
 
     def say_value(self, key: Hashable, value: Hashable) -> str:
-        """How the auction stands."""
         if not isinstance(value, Row):
             return f"there is no auction {key}" if value is ABSENT else f"{key} may be anything"
         highest = "unknown" if value.highest is None else value.highest
@@ -211,14 +203,14 @@ class AuctionModel(Rules[AuctionOp, AuctionResult]):
 
 
 class _Wrong:
-    """The answer cannot have been given there."""
+    """A sentinel for a result that is impossible in the given state."""
 
 
 _WRONG: Final = _Wrong()
 
 
 def _merge(row: Row, **told: object) -> Row | _Wrong:
-    """The row with what was told; wrong when it contradicts what is known."""
+    """Merge observed fields into `auction`, or return `_INCONSISTENT` if they contradict it."""
     for name, value in told.items():
         known = getattr(row, name)
         if known is not None and known != value:
@@ -227,7 +219,7 @@ def _merge(row: Row, **told: object) -> Row | _Wrong:
 
 
 def _as_row(value: Value, is_live: bool) -> Row | _Wrong:
-    """The auction as it must be to be seen open, or over: it may just have ended."""
+    """Return the state after observing the auction as open or closed, allowing for an expired deadline."""
     if value is ABSENT:
         return _WRONG
     if not isinstance(value, Row):
@@ -236,7 +228,7 @@ def _as_row(value: Value, is_live: bool) -> Row | _Wrong:
         return value
     if is_live or not value.may_end:
         return _WRONG
-    # It ended by itself, at its deadline.
+    # The auction expired at its deadline.
     return value._replace(is_live=False, ended=value.deadline)
 
 
@@ -260,7 +252,7 @@ def _told(value: Value, op: AuctionOp, status: AuctionStatus) -> Value | _Wrong:
             return _WRONG
         value = value._replace(is_live=False, ended=None)
     elif isinstance(op, Close) and not op.deadline and isinstance(value, Row) and value.is_live and not status.is_live:
-        value = value._replace(is_live=False, ended=None)  # by hand, before the deadline or at it
+        value = value._replace(is_live=False, ended=None)  # Closed manually, no later than the deadline.
     row = _as_row(value, status.is_live)
     if isinstance(row, _Wrong):
         return row
@@ -297,11 +289,11 @@ def _refused(value: Value, op: AuctionOp, error: str) -> Value | _Wrong:
         return _as_row(value, True)
     if error == "unknown":
         return ABSENT if value in (ABSENT, ANY) else _WRONG
-    return _as_row(value, True)  # Remove: it is open
+    return _as_row(value, True)  # A Remove was rejected because the auction is open.
 
 
 def _unseen(value: Value, op: AuctionOp) -> Value:
-    """The effect of an operation whose answer nobody saw, if it has one: the search tries to leave it out as well."""
+    """Apply an operation whose outcome is unknown. The search also tries omitting it."""
     if not isinstance(value, Row):
         return Row(True, 0, "", 0, 1, None, _deadline(op), 0) if isinstance(op, Start) and value is ABSENT else value
     match op:

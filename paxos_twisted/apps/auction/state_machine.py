@@ -1,10 +1,10 @@
-"""Auctions: several at a time, each open for a duration or until it is closed by hand. The highest bid wins.
+"""The auction state machine: concurrent auctions that close at a deadline or manually.
 
-Time comes from the log alone. Every operation carries the date at the node that proposed it (`at`), on which most nodes
-agree, and an auction's own clock is the latest of those that it has seen, so it never goes back while the auction is
-open, whatever node leads. From its deadline on an auction is over: the first operation whose time says so closes it,
-whichever it is, and usually it is the Close that the leader proposes by itself. So whatever anybody was told of the end
-stays true: in the order of the log no bid counts behind it.
+Time comes only from the log. The proposer stamps each operation with the cluster's wall-clock time. An auction's clock
+is the latest timestamp it has seen, so it never goes backward while the auction is open, even across leader changes.
+
+The first operation stamped at or after the deadline closes the auction. Usually this is the `Close` that the leader
+proposes automatically. A reported result is therefore final: no bid later in the log can succeed.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -35,24 +35,23 @@ AuctionName = Annotated[str, Meta(min_length=1, max_length=AUCTION_NAME_CHARACTE
 Bidder = Annotated[str, Meta(max_length=AUCTION_BIDDER_CHARACTERS_MAX)]
 
 PLACES = 1024
-"""Removed auctions leave one number in each place, however many there were."""
+"""Number of hash buckets. Removed auctions leave one watermark per bucket, which bounds the leftover state."""
 
 DURATION_MS = 45_000
-"""How long an auction is open when nobody says anything else."""
 
 
 class Start(msgspec.Struct, array_like=True, tag=0, frozen=True, gc=False, forbid_unknown_fields=True):
-    """Open an auction, or open it again after its end: everything starts anew, with the next edition."""
+    """An operation that starts an auction, or restarts a closed one as its next edition."""
 
     name: AuctionName
     duration_ms: Annotated[int, Meta(ge=0, le=AUCTION_DURATION_MS_MAX)] = DURATION_MS
-    """0: until it is closed by hand."""
+    """The time until the deadline, or 0 for no deadline."""
     at: int = 0
-    """In all operations: when it was proposed, Unix milliseconds. Whatever the client writes here is replaced."""
+    """The proposal time in Unix milliseconds. The proposer overwrites this field in every operation that has it."""
 
 
 class Bid(msgspec.Struct, array_like=True, tag=1, frozen=True, gc=False, forbid_unknown_fields=True):
-    """Offer an amount. Every integer that fits 64 bits is let in; what is no bid is answered as an exception."""
+    """A bid. Any 64-bit amount decodes; one that is out of range gets the outcome "exception"."""
 
     name: AuctionName
     bidder: Bidder
@@ -61,7 +60,7 @@ class Bid(msgspec.Struct, array_like=True, tag=1, frozen=True, gc=False, forbid_
 
 
 class Status(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False, forbid_unknown_fields=True):
-    """Ask how an auction stands, and how `bidder` stands in it."""
+    """A query for an auction's status, including whether `bidder` has the highest bid."""
 
     name: AuctionName
     bidder: Bidder = ""
@@ -69,24 +68,26 @@ class Status(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False, forb
 
 
 class Close(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False, forbid_unknown_fields=True):
-    """End an auction: by hand, or because its deadline has come. Closing what is over changes nothing."""
+    """An operation that closes an auction, manually or at its deadline. It has no effect on a closed auction."""
 
     name: AuctionName
     deadline: int = 0
-    """0: by hand. Otherwise the deadline that the proposer saw: only the auction that has this one is closed, so that
-    the end of one edition does not end the next."""
+    """The deadline that triggered the operation, or 0 for a manual close.
+
+    It must match the auction's deadline, so that a delayed `Close` cannot end a later edition.
+    """
     at: int = 0
 
 
 class Auctions(msgspec.Struct, array_like=True, tag=4, frozen=True, gc=False, forbid_unknown_fields=True):
-    """List the auctions whose names come behind `after`, in the order of their names."""
+    """A query for one page of the auctions whose names sort after `after`."""
 
     after: Annotated[str, Meta(max_length=AUCTION_NAME_CHARACTERS_MAX)] = ""
     at: int = 0
 
 
 class Remove(msgspec.Struct, array_like=True, tag=5, frozen=True, gc=False, forbid_unknown_fields=True):
-    """Forget an auction that is over."""
+    """An operation that deletes a closed auction."""
 
     name: AuctionName
 
@@ -99,57 +100,57 @@ Outcome = Literal["success", "fail", "exception"]
 
 
 class BidResult(msgspec.Struct, array_like=True, tag=0, frozen=True, gc=False):
-    """What became of a bid."""
+    """The result of a bid."""
 
     outcome: Outcome
-    """success: it is the highest bid. fail: it is not above the highest one, or the auction is over. exception: there
-    is no such auction, or the amount is none."""
+    """The bid's outcome.
+
+    "success" means that it is the highest bid, "fail" that it is too low or too late, and "exception" that the auction
+    does not exist or the amount is invalid.
+    """
     highest: int
     bidder: str
-    """Who offered `highest`; empty before the first bid."""
+    """The highest bidder, or "" before the first bid."""
     is_live: bool
     error: str = ""
-    """Why it is no success, in a word (see `paxos_twisted.apps.auction.error_messages`): unknown, amount, over, low."""
+    """The error code of an unsuccessful bid: "unknown", "amount", "over" or "low"."""
 
 
 class AuctionStatus(msgspec.Struct, array_like=True, tag=1, frozen=True, gc=False):
-    """How an auction stands."""
+    """The status of an auction. All timestamps are Unix milliseconds."""
 
     name: str
     edition: int
-    """1 for the first auction of this name, 2 after it was opened again …"""
+    """A counter that starts at 1 and increases with each restart."""
     is_live: bool
     highest: int
-    """0 before the first bid."""
+    """The highest bid, or 0 before the first bid."""
     bidder: str
     is_yours: bool
-    """The asker leads; when the auction is over: has won."""
+    """Whether the bidder named in the query has the highest bid."""
     bids: int
-    """Bids that were the highest when they came."""
+    """The number of successful bids."""
     started: int
-    """Unix milliseconds, as all times here."""
     deadline: int
-    """0: until it is closed by hand."""
+    """The scheduled closing time, or 0 for no deadline."""
     ended: int
-    """0 while it is live."""
+    """The actual closing time, or 0 while the auction is open."""
     remaining_ms: int | None
-    """From the time at which the question was proposed; None when the auction is over or has no deadline."""
+    """The time remaining when the query was proposed, or None if the auction is closed or has no deadline."""
 
 
 class AuctionList(msgspec.Struct, array_like=True, tag=2, frozen=True):
-    """Some auctions."""
+    """One page of auctions, sorted by name."""
 
     auctions: tuple[AuctionStatus, ...]
     is_all: bool
-    """No more auctions come behind these."""
 
 
 class AuctionError(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False):
-    """What was asked cannot be done; nothing was changed."""
+    """The result of a rejected operation."""
 
     error: str
-    """Why, in a word (see `refusals`). unknown: there is no such auction. open: close it first.
-    name: no auction can have it."""
+    """The error code: "unknown" (no such auction), "open" (the auction must be closed first) or "name" (invalid)."""
 
 
 AuctionResult = BidResult | AuctionStatus | AuctionList | AuctionError
@@ -158,11 +159,11 @@ _UNKNOWN = AuctionError("unknown")
 
 
 class AuctionEvent(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Something that followers of an auction are told."""
+    """An event delivered to an auction's subscribers."""
 
     kind: Literal["started", "bid", "closed"]
     at: int
-    """By the auction's clock."""
+    """The time of the event on the auction's clock."""
     edition: int
     highest: int
     bidder: str
@@ -170,41 +171,46 @@ class AuctionEvent(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class Auction(msgspec.Struct, array_like=True, gc=False):
-    """What the state holds of an auction, beside its events."""
+    """The stored state of an auction, excluding its events."""
 
     edition: int
     started: int
     deadline: int
     ended: int
     clock: int
-    """The latest time that the auction has seen; never goes down."""
+    """The latest timestamp that the auction has seen. It never decreases."""
     highest: int
     bidder: str
     bids: int
     kept: int
-    """Position of the oldest event that is kept."""
+    """The position of the oldest retained event."""
     end: int
-    """Position of the next event; at most AUCTION_EVENTS_MAX above `kept`."""
+    """The position of the next event, at most `AUCTION_EVENTS_MAX` beyond `oldest`."""
 
     @property
     def is_live(self) -> bool:
-        """Bids are taken."""
+        """Whether the auction accepts bids."""
         return not self.ended
 
 
 def place_of(name: str) -> int:
-    """The place of an auction: the same at every replica and in every version of Python."""
+    """Map an auction name to a bucket, identically on every replica and Python version."""
     return crc32(name.encode()) % PLACES
 
 
 class AuctionHouse(Application):
-    """The auctions. Invariants: while one is live its clock is before its deadline; what is over does not change, but
-    for being opened again or removed; `highest` only grows while it is live."""
+    """The state machine for all auctions.
+
+    Invariants:
+
+    - An open auction's clock is before its deadline, and its highest bid only increases.
+    - A closed auction does not change until it is restarted or removed.
+    """
 
     name = "auction"
     op_type = AuctionOp
     result_type = AuctionResult
-    read_types = (Auctions,)  # to ask for the status may end an auction
+    read_types = (Auctions,)  # Status is not a read, because it can close an expired auction.
     event_type = AuctionEvent
     stamps = True
     has_deadlines = True
@@ -227,19 +233,23 @@ class AuctionHouse(Application):
         self.auctions: Table[str, Auction] = Table("auctions", tuple[str, Auction])
         self.events: Table[tuple[str, int], AuctionEvent] = Table("events", tuple[tuple[str, int], AuctionEvent])
         self.horizons: Table[int, int] = Table("horizons", tuple[int, int])
-        """By place: above all positions of events of auctions that were removed there. An auction that comes back under
-        the same name goes on behind them, so that a follower never takes new events for old ones."""
+        """The first event position for new auctions in each bucket.
+
+        It exceeds all positions used by the bucket's removed auctions, so a subscriber never mistakes the events of a
+        recreated auction for old ones.
+        """
         self.deadlines: Table[tuple[int, str], None] = Table("deadlines", None)
-        """Of auctions that are live and have one. No part of the state: they follow from it."""
+        """An index of open auctions by deadline. It is derived from the state and not replicated."""
         self.bids: dict[str, int] = {"success": 0, "fail": 0, "exception": 0}
-        """Bids that this replica has executed since it started, for the metrics. No part of the state."""
+        """Bids applied since this replica started, by outcome.
+
+        The counts are only for metrics and are not replicated.
+        """
 
     def tables(self) -> Iterable[Table[Any, Any]]:
-        """Auctions, their events, and where the positions of new ones begin."""
         return self.auctions, self.events, self.horizons
 
     def derive(self) -> None:
-        """Deadlines."""
         self.deadlines = Table("deadlines", None)
         for part in self.auctions.parts:
             for name, auction in part.items():
@@ -247,7 +257,6 @@ class AuctionHouse(Application):
                     self._await((auction.deadline, name))
 
     def wrong_rows(self) -> Iterator[WrongRow]:
-        """See `paxos_twisted.apps.row_validation`."""
         for name, one in self.auctions.items():
             if not (0 < len(name) <= AUCTION_NAME_CHARACTERS_MAX and is_name(name)):
                 yield self.auctions, name, "no auction can have this name"
@@ -269,25 +278,26 @@ class AuctionHouse(Application):
                 yield self.horizons, place, "one of its numbers is too small or too large"
 
     def needs(self, op: AuctionOp) -> Sequence[str]:
-        """Everybody may look, and bid under his own name."""
+        """Allow any user to query auctions and to bid under their own name. Other operations need `auctioneer`."""
         if type(op) is Bid:
             return (SPEAK_AS + op.bidder,)
         return ("auctioneer",) if type(op) in (Start, Close, Remove) else ()
 
     def needs_to_follow(self, topic: str) -> Sequence[str]:
-        """Nothing."""
         return ()
 
     def price(self, op: AuctionOp) -> int:
-        """Lists and removals touch many rows."""
+        """Charge more for listings and removals, which touch many rows."""
         return _PRICES.get(type(op), 1)
 
     def grows(self, op: AuctionOp) -> bool:
-        """What makes an auction, or an event of one: but for its end, which must be possible."""
+        """Return whether `op` may add an auction or event.
+
+        `Close` is exempt so that it works when the quota is full.
+        """
         return type(op) is Start or type(op) is Bid
 
     def measure(self) -> tuple[float | dict[str, int], ...]:
-        """See `numbers`."""
         first = islice(chain.from_iterable(part.values() for part in self.auctions.parts), AUCTIONS_MEASURED_MAX)
         live = [auction for auction in first if auction.is_live]
         highest = max((auction.highest for auction in live), default=0)
@@ -295,28 +305,28 @@ class AuctionHouse(Application):
         return len(live), len(self.auctions), highest, end, self.bids
 
     def outcome(self, result: AuctionResult) -> str:
-        """A bid that is no success is a refusal, and so is an error."""
         if type(result) is BidResult:
             return "ok" if result.outcome == "success" else "rejected"
         return "rejected" if type(result) is AuctionError else "ok"
 
     def footprint(self, op: AuctionOp) -> Footprint:
-        """The auction's place, for its `horizons`. Asking moves an auction's clock, and may end it."""
+        """Use the auction's bucket as the key, because auctions in a bucket share a watermark row.
+
+        `Status` counts as a write because it advances the auction's clock and may close it.
+        """
         if isinstance(op, Auctions):
             return Footprint(writes=False, everything=True)
         return Footprint((place_of(op.name),))
 
     def stamp(self, op: AuctionOp, now_ms: int) -> AuctionOp:
-        """All times come from the proposer."""
         return op if type(op) is Remove else msgspec.structs.replace(op, at=now_ms)
 
     def due(self, now_ms: int) -> Sequence[Close]:
-        """Close what has reached its deadline, the longest overdue first."""
+        """Return `Close` operations for expired auctions, earliest deadline first."""
         first = islice(self.deadlines.walk((0, "")), DUE_OPERATIONS_MAX)
         return [Close(name, deadline) for (deadline, name), _ in first if deadline <= now_ms]
 
     def apply(self, op: AuctionOp, client: int) -> AuctionResult:
-        """Execute one operation."""
         match op:
             case Bid():
                 result = self._bid(op)
@@ -334,7 +344,7 @@ class AuctionHouse(Application):
                 return self._remove(op)
 
     def feeds_of(self, op: AuctionOp, result: AuctionResult) -> Sequence[str]:
-        """An auction is a topic. Whatever finds that it is over may have closed it."""
+        """Return the auction's name if `op` may have appended an event, including by closing an expired auction."""
         match result:
             case BidResult(outcome=outcome, is_live=is_live):
                 assert type(op) is Bid
@@ -345,7 +355,6 @@ class AuctionHouse(Application):
                 return ()
 
     def read_feed(self, topic: str, start: int, limit: int) -> tuple[int, Sequence[AuctionEvent]]:
-        """The auction's events, see `Application.read_feed`."""
         auction = self.auctions.get(topic)
         if auction is None:
             return max(start, 0), ()
@@ -355,7 +364,7 @@ class AuctionHouse(Application):
         stop = min(start + limit, auction.end)
         return start, [self.events[topic, position] for position in range(start, stop)]
 
-    # The operations
+    # Operations
 
     def _start(self, op: Start) -> AuctionStatus | AuctionError:
         name = op.name
@@ -370,7 +379,7 @@ class AuctionHouse(Application):
             place = place_of(name)
             kept = end = self.horizons.get(place) or 0
             edition = 1
-        at = max(op.at, 1)  # 0 says "not over"; what the edition before took for the time does not count
+        at = max(op.at, 1)  # Avoid 0, which means "open" in `ended`. The previous edition's clock is ignored.
         auction = Auction(
             edition=edition,
             started=at,
@@ -423,7 +432,7 @@ class AuctionHouse(Application):
         if auction is None:
             return _UNKNOWN
         if op.deadline in (0, auction.deadline) and not self._is_over(name, auction, op.at):
-            # A deadline has come when it was proposed, also by a clock that is behind this auction's.
+            # A deadline-triggered Close takes effect even if its own timestamp is before the deadline.
             auction.clock = max(auction.clock, op.deadline)
             self._end(name, auction)
         return _status(name, auction, "")
@@ -451,7 +460,7 @@ class AuctionHouse(Application):
     # Time and events
 
     def _is_over(self, name: str, auction: Auction, at: int) -> bool:
-        """Whether the auction is over at `at`; it is closed now if that was not known before."""
+        """Advance the auction's clock, close the auction if it has expired, and return whether it is closed."""
         if auction.is_live:
             auction.clock = max(auction.clock, at)
             if 0 < auction.deadline <= auction.clock:

@@ -1,4 +1,4 @@
-"""The bank as its clients see it: transactions in words, balances in sentences, the bench of the lab."""
+"""Commands and output formatting for `bankclient`."""
 
 from collections.abc import Callable, Mapping
 from typing import Any, Final
@@ -11,7 +11,7 @@ from paxos_twisted.apps.cli import ClientSide, Field, Verb
 from paxos_twisted.common.sanitize import visible
 
 INTEGER_MAX: Final = 2**63 - 1
-"""Larger numbers do not fit the wire. What a bank refuses below that, the bank itself refuses."""
+"""The largest integer in the wire format. The state machine enforces its own, lower limit."""
 
 
 def _number(text: str) -> int:
@@ -48,7 +48,7 @@ TO: Final = Field("to", "to account", _account)
 
 
 class BankSide(ClientSide):
-    """The client side of `paxos_twisted.apps.bank.state_machine`."""
+    """The command-line interface of the bank application."""
 
     application = "bank"
     unit = "transaction"
@@ -82,11 +82,9 @@ class BankSide(ClientSide):
     rejected_key = "rejected_by_bank"
 
     def is_rejected(self, op: BankOp, result: BankResult) -> bool:
-        """The bank says why."""
         return result.error is not None
 
     def say(self, op: BankOp, result: BankResult) -> str:
-        """The balances, or the refusal."""
         if result.error is not None:
             return f"refused: {visible(bank_refusal(op, result))}"
         if result.balance is None:
@@ -97,7 +95,6 @@ class BankSide(ClientSide):
         return said
 
     def workload(self, seed: int, process: int, options: Mapping[str, Any]) -> Workload:
-        """The lab's: each kind equally likely, accounts and amounts uniform."""
         return Workload(seed, process)
 
 

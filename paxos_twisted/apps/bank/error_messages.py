@@ -1,11 +1,11 @@
-"""Why the bank did not do what it was asked, as sentences for people."""
+"""Human-readable messages for the bank's error codes."""
 
 from paxos_twisted.apps.bank.limits import BANK_AMOUNT_MAX, BANK_BALANCE_MAX
 from paxos_twisted.apps.bank.state_machine import KIND_NAMES, TRANSFER, BankOp, BankResult
 
 
 def bank_refusal(op: BankOp, result: BankResult) -> str:
-    """Why the bank refused a transaction."""
+    """Return the error message for a rejected transaction."""
     account, amount, balance = op.account, op.amount, result.balance
     match result.error:
         case "unknown":

@@ -1,4 +1,4 @@
-"""Customers of the bank."""
+"""Random bank transactions for tests."""
 
 from collections.abc import Callable
 
@@ -6,14 +6,13 @@ from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, WI
 from paxos_twisted.apps.generator import Habits, Users
 
 OWN_ACCOUNTS = 1000
-"""Accounts from here on belong to one client each."""
+"""The start of the range in which each account is used by only one client."""
 
 
 class BankUsers(Users):
-    """Deposits, withdrawals, enquiries, transfers."""
+    """A generator of deposits, withdrawals, balance queries and transfers."""
 
     def draw(self, rand: Callable[[], float], habits: Habits, client: int) -> BankOp:
-        """A transaction."""
         is_own = habits.own_share > 0 and rand() < habits.own_share
         account, choice = int(rand() * habits.accounts), rand()
         amount = int(rand() * 100)
@@ -29,5 +28,4 @@ class BankUsers(Users):
         return BankOp(BALANCE, account)
 
     def readings(self, keys: int) -> list[BankOp]:
-        """Every balance."""
         return [BankOp(BALANCE, account) for account in range(keys)]

@@ -1,4 +1,4 @@
-"""The bank as the checker sees it: one key per account."""
+"""The checker model for the bank, with one key per account."""
 
 from collections.abc import Hashable, Iterable, Sequence
 from itertools import product
@@ -22,7 +22,7 @@ from paxos_twisted.apps.bank.state_machine import (
 from paxos_twisted.apps.model import Rules, State
 
 ANY = None
-"""The balance of an account that nobody has looked at since the history began, when the bank was in use before."""
+"""The balance of an account that has not been observed yet, when the initial state is unknown."""
 
 Part = tuple[BankOp, BankResult | None]
 
@@ -46,13 +46,12 @@ _read_result = msgspec.json.Decoder(_ResultLine).decode
 
 
 class BankModel(Rules[BankOp, BankResult]):
-    """The rules of `paxos_twisted.apps.bank.state_machine.Bank` once more, in their plainest form, one or two accounts
-    at a time."""
+    """An independent specification of `Bank` that operates on one or two accounts at a time."""
 
     application = Bank
 
     def keys(self, op: BankOp, result: BankResult | None) -> tuple[Hashable, ...]:
-        """The account; for a transfer both accounts, unless the bank refused before it looked at the second one."""
+        """Return the account, plus a transfer's destination unless the transfer was rejected before reading it."""
         account, to, amount = op.account, op.to, op.amount
         if op.kind != TRANSFER or to == account or not 0 <= amount <= BANK_AMOUNT_MAX:
             return (account,)
@@ -61,18 +60,16 @@ class BankModel(Rules[BankOp, BankResult]):
         return (account, to)
 
     def initial(self, key: Hashable) -> Hashable:
-        """Accounts are created on first use with balance 0."""
         return 0 if self.fresh else ANY
 
     def step(self, state: State, op: BankOp, result: BankResult | None) -> State | None:
-        """Execute `op` on these balances, see `Model.step`."""
         if ANY in state:
             return self._step_from_any(state, op, result)
         after, answer = _transact(state, op)
         return after if result is None or result in (answer, Bank.censored(op, answer)) else None
 
     def is_read(self, op: BankOp, result: BankResult | None) -> bool:
-        """Balance enquiries, transfers to the same account, and what the bank refused or must refuse."""
+        """Treat balance queries, self-transfers, zero amounts and rejected transactions as reads."""
         if result is not None and result.error is not None:
             return True
         if op.kind == TRANSFER and op.to == op.account:
@@ -80,7 +77,7 @@ class BankModel(Rules[BankOp, BankResult]):
         return not (DEPOSIT <= op.kind <= TRANSFER and 0 < op.amount <= BANK_AMOUNT_MAX)
 
     def parts(self, op: BankOp, result: BankResult | None) -> Sequence[Part]:
-        """A transfer is a withdrawal to who sees only one account, and a deposit to who sees only the other."""
+        """Split a transfer into a withdrawal from one account and a deposit into the other."""
         if op.kind != TRANSFER:
             return ((op, result),)
         if result is None:
@@ -95,10 +92,10 @@ class BankModel(Rules[BankOp, BankResult]):
         )
 
     def befores(self, op: BankOp, result: BankResult, known: Iterable[Any] = ()) -> Iterable[State]:
-        """Balances of `keys(op, result)` in which `op` answers `result`; none: no bank answers like that.
+        """Return the candidate states in which `op` returns `result`. There are none if the result is impossible.
 
-        The bank decides, we only guess: the balance before is the stated one, or differs from it by the amount. One
-        that is not stated is among those that are `known`; else an empty or a full account stands for it.
+        A prior balance either equals a reported balance or differs from it by the amount. For a balance that the result
+        omits, the candidates are `known_balances`, zero and the maximum. Each candidate is verified with `step`.
         """
         stated = {result.balance, result.to_balance, *known, 0, BANK_BALANCE_MAX}
         guesses = {one + change for one in stated if one is not None for change in (0, op.amount, -op.amount)}
@@ -107,7 +104,6 @@ class BankModel(Rules[BankOp, BankResult]):
         return (state for state in product(balances, repeat=width) if self.step(state, op, result) is not None)
 
     def misfit(self, op: BankOp, result: BankResult) -> str | None:
-        """Why no bank answers like that."""
         if result.account != op.account:
             return f"was answered for account {result.account}: that is the answer to another request"
         if not any(True for _ in self.befores(op, result)):
@@ -122,7 +118,7 @@ class BankModel(Rules[BankOp, BankResult]):
                     after = self.step(before, op, result)
                     return (*after[:-1], ANY) if after and stays_unknown else after
             return None
-        # Nobody saw the answer: an account that held anything before holds anything afterwards, and can pay.
+        # Without a result, an unknown balance stays unknown and is assumed to cover the amount.
         if len(state) == 1:
             return state
         balance, balance_to = state
@@ -130,10 +126,10 @@ class BankModel(Rules[BankOp, BankResult]):
         assert after is not None
         return ANY if balance is ANY else after[0], ANY if balance_to is ANY else after[1]
 
-    # The language of history files and of explanations, see `Rules`.
+    # JSON conversion and formatting
 
     def read_op(self, raw: bytes) -> BankOp:
-        """Decode {"kind", "account"[, "amount"][, "to"]}; a kind that has no name is a number."""
+        """Decode a transaction whose `kind` is either a name or, for an unknown kind, an integer."""
         line = _read_op(raw)
         if isinstance(line.kind, int):
             return BankOp(line.kind, line.account, line.amount, line.to)
@@ -142,19 +138,16 @@ class BankModel(Rules[BankOp, BankResult]):
         return BankOp(KIND_NAMES.index(line.kind), line.account, line.amount, line.to)
 
     def read_result(self, raw: bytes) -> BankResult:
-        """Decode {"account", "balance"[, "error"][, "to_balance"]}."""
         line = _read_result(raw)
         return BankResult(line.account, line.balance, line.error, line.to_balance)
 
     def write_op(self, op: BankOp) -> dict[str, object]:
-        """The inverse of `read_op`."""
         known = 0 <= op.kind < len(KIND_NAMES)
         kind = KIND_NAMES[op.kind] if known else op.kind
         line: dict[str, object] = {"kind": kind, "account": op.account, "amount": op.amount}
         return line | {"to": op.to} if op.kind == TRANSFER or op.to else line
 
     def write_result(self, result: BankResult) -> dict[str, object]:
-        """The inverse of `read_result`."""
         return {
             "account": result.account,
             "balance": result.balance,
@@ -163,7 +156,6 @@ class BankModel(Rules[BankOp, BankResult]):
         }
 
     def say_op(self, op: BankOp) -> str:
-        """As `bankclient` takes it, e.g. "transfer 17 18 100"."""
         if op.kind == BALANCE:
             return f"balance {op.account}"
         if op.kind == TRANSFER:
@@ -173,7 +165,6 @@ class BankModel(Rules[BankOp, BankResult]):
         return f"{KIND_NAMES[op.kind]} {op.account} {op.amount}"
 
     def say_result(self, op: BankOp, result: BankResult) -> str:
-        """The balances, or the refusal."""
         if result.balance is None:
             return "done" if result.error is None else f"refused: {bank_refusal(op, result)}"
         if result.error is not None:
@@ -183,12 +174,11 @@ class BankModel(Rules[BankOp, BankResult]):
         return f"balance {result.balance}"
 
     def say_value(self, key: Hashable, value: Hashable) -> str:
-        """What the account holds."""
         return f"account {key} holds {'an unknown amount' if value is ANY else value}"
 
 
 def _transact(state: State, op: BankOp) -> tuple[State, BankResult]:
-    """Balances afterwards, and the answer. `state` has the account's, and that of another one if it matters."""
+    """Return the new balances and the result. `state` includes the destination's balance only if it is needed."""
     balances: tuple[int, ...] = state  # type: ignore[assignment]
     account, amount, balance = op.account, op.amount, balances[0]
     error = None
@@ -209,7 +199,8 @@ def _transact(state: State, op: BankOp) -> tuple[State, BankResult]:
         return (balance,), BankResult(account, balance)
     if op.to == account:
         return state, BankResult(account, balance, None, balance)
-    other = balances[-1]  # if there is one only, the bank has refused, and this is not its answer
+    # With only one balance, the observed result is a rejection that cannot match the results below.
+    other = balances[-1]
     if other + amount > BANK_BALANCE_MAX:
         return state, BankResult(account, balance, "full", other)
     return (balance - amount, other + amount), BankResult(account, balance - amount, None, other + amount)

@@ -1,4 +1,7 @@
-"""The bank: accounts that hold whole numbers of the smallest unit of money, created on first use with balance 0."""
+"""The bank state machine.
+
+Balances are integers in the smallest currency unit. An account is created with a zero balance on first use.
+"""
 
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
@@ -20,43 +23,49 @@ KIND_NAMES = ("balance", "deposit", "withdraw", "transfer")
 
 
 class BankOp(msgspec.Struct, array_like=True, frozen=True, gc=False, forbid_unknown_fields=True):
-    """One transaction. Every integer that fits 64 bits is let in: the bank itself refuses it, with a result, so that a
-    foolish transaction is answered like any other (and takes its slot)."""
+    """A bank transaction.
+
+    Any 64-bit kind and amount decode successfully. An invalid transaction takes a slot like any other and gets an error
+    result from the state machine.
+    """
 
     kind: int
-    """BALANCE, DEPOSIT, WITHDRAW, TRANSFER; others are answered with an error."""
+    """One of `BALANCE`, `DEPOSIT`, `WITHDRAW` or `TRANSFER`. Other values produce an error result."""
     account: Account
     amount: int = 0
-    """Ignored by BALANCE."""
+    """The amount to move. Balance queries ignore it."""
     to: Account = 0
-    """The account that TRANSFER pays into."""
+    """The destination account of a transfer."""
 
 
 class BankResult(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """What the teller says."""
+    """The result of a transaction."""
 
     account: int
     balance: int | None
-    """Of `account`, after the transaction (unchanged when there is an error). None: whoever paid in is no owner."""
+    """The account's balance after the transaction, or None if it was redacted because the depositor is not an owner."""
     error: str | None = None
-    """Why nothing was done, in a word (see `paxos_twisted.apps.bank.error_messages`). unknown: there is no such kind of
-    transaction. amount: negative, or too much for one. funds: the account holds less. full: a balance would be too
-    large."""
+    """The error code, or None on success.
+
+    The codes are "unknown" (invalid kind), "amount" (negative or too large), "funds" (insufficient balance) and "full"
+    (a balance would exceed the maximum).
+    """
     to_balance: int | None = None
-    """Of the account that TRANSFER paid into, or would have if that were not full. Only its owners are told."""
+    """The destination's balance after a transfer that succeeded or failed with "full". Only its owners see it."""
 
 
 ERRORS: Final = (None, "unknown", "amount", "funds", "full")
-"""What `BankResult.error` may be. Series tell its place here: thousands of words would take more room than what was
-asked."""
+"""The values of `BankResult.error`. Batch replies use indexes into this tuple to stay smaller than their requests."""
 
 Told = int | tuple[int | None, int, int | None]
-"""What a series tells of a transaction: the balance; where that is not all (balance, place in ERRORS, to_balance)."""
+"""A result in a batch reply: either just the balance, or (balance, index into `ERROR_CODES`, to_balance)."""
 
 
 class BankSeries(msgspec.Struct, array_like=True, frozen=True, gc=False, forbid_unknown_fields=True):
-    """Many transactions, column by column: to decode and free thousands of small structs would take longer than the
-    transactions themselves."""
+    """A batch of transactions in columnar form.
+
+    Decoding and freeing thousands of small structs would take longer than applying the transactions.
+    """
 
     told_type: ClassVar[Any] = Told
 
@@ -71,7 +80,6 @@ class BankSeries(msgspec.Struct, array_like=True, frozen=True, gc=False, forbid_
 
     @classmethod
     def of(cls, ops: Sequence[BankOp]) -> Self:
-        """Pack transactions."""
         return cls(
             tuple([op.kind for op in ops]),
             tuple([op.account for op in ops]),
@@ -90,13 +98,13 @@ class BankSeries(msgspec.Struct, array_like=True, frozen=True, gc=False, forbid_
 
     @staticmethod
     def brief(result: BankResult) -> Told:
-        """The balance, when the transaction has no error and paid into no other account."""
+        """Reduce a result to its balance, or to a tuple if the balance alone is not enough."""
         if result.error is None and result.to_balance is None and result.balance is not None:
             return result.balance
         return result.balance, ERRORS.index(result.error), result.to_balance
 
     def results(self, told: Sequence[Told]) -> tuple[BankResult, ...]:
-        """The same in full: whose balance it is stands in the transaction."""
+        """Expand compact results, taking each account number from the corresponding transaction."""
         if len(told) != len(self):
             raise msgspec.ValidationError(f"{len(told)} results for {len(self)} operations")
         pairs = zip(self.accounts, told, strict=True)
@@ -112,7 +120,10 @@ def _in_full(account: int, balance: int | None, error: int, to_balance: int | No
 
 
 class Bank(Application):
-    """Accounts and their balances. Invariants: no balance below 0; a transfer conserves the sum of all balances."""
+    """The state machine for accounts and their balances.
+
+    Invariants: no balance is negative, and a transfer preserves the sum of all balances.
+    """
 
     name = "bank"
     op_type = BankOp
@@ -124,11 +135,9 @@ class Bank(Application):
         self.accounts: Table[int, int] = Table("accounts", tuple[int, int])
 
     def tables(self) -> Iterable[Table[int, int]]:
-        """The accounts are the whole state."""
         return (self.accounts,)
 
     def wrong_rows(self) -> Iterator[WrongRow]:
-        """See `paxos_twisted.apps.row_validation`."""
         for account, balance in self.accounts.items():
             if not 0 <= account <= BANK_ACCOUNT_MAX:
                 yield self.accounts, account, f"an account has a number from 0 to {BANK_ACCOUNT_MAX}"
@@ -136,37 +145,34 @@ class Bank(Application):
                 yield self.accounts, account, f"a balance is from 0 to {BANK_BALANCE_MAX}"
 
     def needs(self, op: BankOp) -> Sequence[str]:
-        """Everybody may pay in. The rest is for the owners of an account, who have a right with its number."""
+        """Allow any user to deposit. Other transactions require the permission for the account."""
         return () if op.kind == DEPOSIT else (f"account {op.account}",)
 
     def needs_to_see(self, op: BankOp) -> Sequence[str]:
-        """Only its owners see the balance of an account into which somebody pays."""
+        """Restrict the balance of the receiving account to its owners."""
         return (f"account {op.to if op.kind == TRANSFER else op.account}",)
 
     @staticmethod
     def censored(op: BankOp, result: BankResult) -> BankResult:
-        """Without that balance."""
+        """Remove the balance of the receiving account."""
         return BankResult(result.account, None if op.kind == DEPOSIT else result.balance, result.error)
 
     def grows(self, op: BankOp) -> bool:
-        """What may need another account."""
         return op.kind in (DEPOSIT, TRANSFER)
 
     def adds(self, op: BankOp) -> bool:
-        """An account that is not there yet."""
+        """Return whether `op` would create an account."""
         known = self.accounts.get
         return op.kind != BALANCE and (known(op.account) is None or (op.kind == TRANSFER and known(op.to) is None))
 
     def is_read(self, op: BankOp) -> bool:
-        """A question for a balance. (Where it takes a slot, its answer is kept: it is short.)"""
+        """Return whether `op` is a balance query. If one takes a slot, its short result is cached in the session."""
         return op.kind == BALANCE
 
     def op_name(self, op: BankOp) -> str:
-        """The transaction's name; "unknown" for a kind the bank does not know."""
         return KIND_NAMES[op.kind] if 0 <= op.kind < len(KIND_NAMES) else "unknown"
 
     def in_words(self, op: BankOp) -> str:
-        """A sentence of a customer."""
         if op.kind == BALANCE:
             return f"balance of account {op.account}"
         if op.kind == TRANSFER:
@@ -174,17 +180,16 @@ class Bank(Application):
         return f"{self.op_name(op)} {op.amount} {'into' if op.kind == DEPOSIT else 'from'} account {op.account}"
 
     def outcome(self, result: BankResult) -> str:
-        """A result with an error is a refusal by the bank."""
         return "ok" if result.error is None else "rejected"
 
     def footprint(self, op: BankOp) -> Footprint:
-        """The accounts of the transaction. One of an unknown kind writes, too: it opens its account."""
+        """Return the accounts that `op` touches. An unknown kind counts as a write because it creates its account."""
         if op.kind == TRANSFER:
             return Footprint((op.account, op.to))
         return Footprint((op.account,), writes=op.kind != BALANCE)
 
     def footprints_of_series(self, ops: BankSeries) -> Sequence[Footprint]:
-        """The accounts that are written, and those that are read."""
+        """Return one footprint for the accounts that are written and one for those that are only read."""
         written = {account for kind, account in zip(ops.kinds, ops.accounts, strict=True) if kind != BALANCE}
         if TRANSFER in ops.kinds:
             written.update([to for kind, to in zip(ops.kinds, ops.to, strict=True) if kind == TRANSFER])
@@ -192,7 +197,7 @@ class Bank(Application):
         return Footprint(tuple(written)), Footprint(tuple(read), writes=False)
 
     def apply(self, op: BankOp, client: int) -> BankResult:
-        """Execute one transaction. Errors change nothing, except that the account exists afterwards."""
+        """Apply a transaction. A rejected transaction changes no balance, but still creates its account."""
         account, amount, kind = op.account, op.amount, op.kind
         accounts = self.accounts
         at = bisect_right(accounts.bounds, account)
@@ -206,7 +211,7 @@ class Bank(Application):
             part[account] = balance
         elif accounts.is_shown[at]:
             part = accounts.copy_part(at)
-        # Nothing can raise behind a write here, so that nobody needs to note what the balance was.
+        # Nothing below can raise after a write, so the old balance need not be saved for rollback.
         if kind == DEPOSIT and 0 <= amount <= BANK_AMOUNT_MAX and balance + amount <= BANK_BALANCE_MAX:
             part[account] = balance = balance + amount
             return BankResult(account, balance)
@@ -224,7 +229,7 @@ class Bank(Application):
         return self._transfer(op, balance)
 
     def apply_series(self, ops: BankSeries, client: int) -> list[Told]:
-        """The same as `apply` for one after the other. What is paid into or out of accounts needs no call for each."""
+        """Apply a batch in order, with an inlined fast path for valid deposits and withdrawals."""
         amounts, accounts, balance_max = ops.amounts, self.accounts, BANK_BALANCE_MAX
         if min(amounts) < 0 or max(amounts) > BANK_AMOUNT_MAX:
             return super().apply_series(ops, client)

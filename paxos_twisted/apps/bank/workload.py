@@ -1,4 +1,4 @@
-"""Random bank transactions, the same for the same seed."""
+"""The reproducible benchmark workload for the bank."""
 
 from random import Random
 from typing import Final
@@ -6,21 +6,24 @@ from typing import Final
 from paxos_twisted.apps.bank.state_machine import BALANCE, KIND_NAMES, TRANSFER, BankOp
 
 ACCOUNT_MAX: Final = 1000
-"""Accounts are drawn from 0..1000, both included. [lab 5]"""
+"""The largest generated account number, inclusive. [lab 5]"""
 
 AMOUNT_MAX: Final = 10_000
-"""Amounts are drawn from 0..10000, both included. [lab 5]"""
+"""The largest generated amount, inclusive. [lab 5]"""
 
 
 class Workload:
-    """An endless sequence of transactions: each kind equally likely, accounts and amounts uniform."""
+    """An infinite source of transactions with uniformly distributed kinds, accounts and amounts."""
 
     def __init__(self, seed: int, process: int = 0) -> None:
-        """Clients of one bench share the seed and differ by `process`."""
+        """Seed the generator from the benchmark's `seed` and the client index `process`."""
         self._bits = Random(f"{seed}/{process}").getrandbits
 
     def next(self) -> BankOp:
-        """Draw one transaction. Each number is what `random.Random.randrange` draws, in a fifth of the time."""
+        """Generate a transaction.
+
+        The inlined rejection sampling matches `Random.randrange` but is five times faster.
+        """
         draw_bits = self._bits
         while (kind := draw_bits(_KIND_BITS)) >= _KINDS:
             pass

@@ -1,4 +1,4 @@
-"""The chat as its clients see it: messages in words, the bench, and the automatic mode's random bodies."""
+"""Commands, output formatting and the benchmark workload for `chatclient`."""
 
 import os
 import secrets
@@ -35,13 +35,12 @@ from paxos_twisted.apps.names import is_name
 from paxos_twisted.common.sanitize import visible
 
 ROOM: Final = "hall"
-"""Where one is when one names no room."""
 
 WORDS: Final = (
     "acceptor", "ballot", "commit", "decree", "epoch", "failover", "gossip", "heartbeat", "island", "journal", "kernel",
     "leader", "majority", "node", "olive", "parliament", "quorum", "round", "slot", "temple", "urn", "vote", "wave",
 )  # fmt: skip
-"""Of which random messages consist."""
+"""The words used in generated messages."""
 
 COMMANDS: Final = {
     "/join": "go to another room",
@@ -52,7 +51,7 @@ COMMANDS: Final = {
     "/help": "this list",
     "/quit": "leave (also Ctrl-D)",
 }
-"""What the screen understands besides messages."""
+"""The commands of the interactive screen, with their help text."""
 
 
 def _room(text: str) -> str:
@@ -83,12 +82,12 @@ def _start(text: str) -> int:
 
 
 def own_name() -> str:
-    """The name under which somebody talks who says none: that of the user and the process."""
+    """Return the default author name, built from the login name and the process ID."""
     return f"{os.environ.get('USER') or 'guest'}-{os.getpid()}"
 
 
 class ChatSide(ClientSide):
-    """The client side of `paxos_twisted.apps.chat.state_machine`."""
+    """The command-line interface of the chat application."""
 
     application = "chat"
     unit = "message"
@@ -142,19 +141,16 @@ class ChatSide(ClientSide):
 
     @property
     def words(self) -> dict[str, str]:
-        """What the screen completes."""
         return dict(COMMANDS)
 
     def toolbar(self) -> str:
-        """Who we are, and where."""
         return f"{self.name} in {self.room}"
 
     def post(self, room: str, body: str) -> Post:
-        """A new message. Its id makes it one message, however often it is sent."""
+        """Build a post with a random ID, which the state machine uses to deduplicate retries."""
         return Post(room, secrets.token_bytes(16), self.name, body)
 
     def say(self, op: ChatOp, result: ChatResult) -> str:
-        """The messages, the rooms, or what became of the message."""
         match result:
             case Posted(position):
                 return f"message {position}"
@@ -174,7 +170,7 @@ class ChatSide(ClientSide):
                 return f"refused: {visible(chat_refusal(op, result))}"
 
     def note(self, op: ChatOp, result: ChatResult) -> str:
-        """What is not shown."""
+        """Return the command for the next page, or a notice that older messages were discarded."""
         if isinstance(result, Page):
             behind = result.first + len(result.messages)
             if behind < result.end:
@@ -186,20 +182,19 @@ class ChatSide(ClientSide):
         return ""
 
     def verb_options(self, command: Function) -> Function:
-        """Who; the room is an argument."""
+        """Add `--name`. Subcommands take the room as a positional argument."""
         text = "Under which name to talk; else that of the user and the process.  [env: PAXOS_NAME]"
         return click.option(
             "--name", "own_name", callback=self._keep, expose_value=False, envvar="PAXOS_NAME", help=text
         )(command)
 
     def identity_options(self, command: Function) -> Function:
-        """Who and where, for the other commands."""
+        """Add `--name` and `--room` to a command that has no required room argument."""
         text = f"The room to be in.  [default: {ROOM}]"
         option = click.option("--room", "own_room", callback=self._keep, expose_value=False, help=text)
         return option(self.verb_options(command))
 
     def sign_in(self, user: str) -> None:
-        """Talk under this name."""
         if not self._has_chosen:
             self.name = user
 
@@ -215,7 +210,6 @@ class ChatSide(ClientSide):
             raise click.BadParameter(str(error)) from error
 
     def bench_options(self, command: Function) -> Function:
-        """Who and where; and what random messages look like."""
         options = [
             click.option(
                 "--rooms",
@@ -239,16 +233,14 @@ class ChatSide(ClientSide):
         return self.identity_options(command)
 
     def workload_of(self, given: dict[str, Any]) -> Mapping[str, Any]:
-        """Rooms and words."""
         return {"room": self.room, "rooms": given.pop("room_count"), "words": given.pop("word_count")}
 
     def workload(self, seed: int, process: int, options: Mapping[str, Any]) -> "ChatWorkload":
-        """Random messages."""
         return ChatWorkload(seed, process, options)
 
 
 class ChatWorkload:
-    """Messages of random words. The same for the same seed, but for their ids: those are never used twice."""
+    """An infinite source of random posts. The seed determines everything except the unique message IDs."""
 
     def __init__(self, seed: int, process: int, options: Mapping[str, Any]) -> None:
         self._rng = Random(f"{seed}/{process}")
@@ -256,29 +248,28 @@ class ChatWorkload:
         self._room, self._rooms, self._words = options["room"], options["rooms"], options["words"]
 
     def next(self) -> Post:
-        """Draw one message."""
         number = self._rng.randrange(self._rooms)
         room = self._room if not number else f"{self._room}-{number}"
         return Post(room, secrets.token_bytes(16), self._name, random_body(self._rng, self._words))
 
 
 def random_body(rng: Random, words: int) -> str:
-    """A message that nobody wrote."""
+    """Generate a message body of random words."""
     return " ".join(rng.choice(WORDS) for _ in range(words))
 
 
 def clock_time(at_ms: int) -> str:
-    """A time of day, where we are."""
+    """Format a Unix timestamp in milliseconds as a local time of day."""
     return time.strftime("%H:%M:%S", time.localtime(at_ms / 1000))
 
 
 def message_line(message: Message) -> str:
-    """A message as one line."""
+    """Format a message as one line, with control characters escaped."""
     return f"{clock_time(message.at)} {visible(message.author) or 'somebody'}: {visible(message.body)}"
 
 
 def result_room(op: ChatOp) -> str:
-    """The room that was asked for."""
+    """Return the room that `op` refers to, or "" for a room listing."""
     return "" if isinstance(op, Rooms) else op.room
 
 

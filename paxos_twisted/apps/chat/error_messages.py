@@ -1,10 +1,10 @@
-"""Why the chat did not do what it was asked, as sentences for people."""
+"""Human-readable messages for the chat's error codes."""
 
 from paxos_twisted.apps.chat.state_machine import ChatError, ChatOp, Post, Remove
 
 
 def chat_refusal(op: ChatOp, result: ChatError) -> str:
-    """Why the chat did not take a message, or did not remove a room."""
+    """Return the error message for a rejected post or removal."""
     room = op.room if isinstance(op, Post | Remove) else ""
     match result.error:
         case "unknown":

@@ -1,4 +1,4 @@
-"""People who talk in a few rooms, and read back what was said."""
+"""Random chat operations for tests."""
 
 from collections.abc import Callable
 
@@ -7,10 +7,9 @@ from paxos_twisted.apps.generator import Habits, Users
 
 
 class ChatUsers(Users):
-    """Mostly messages."""
+    """A generator of posts, mixed with queries and occasional room removals."""
 
     def draw(self, rand: Callable[[], float], habits: Habits, client: int) -> ChatOp:
-        """A message, or a question."""
         is_own = rand() < habits.own_share
         room = f"room of {client}" if is_own else f"room {int(rand() * habits.accounts)}"
         choice = rand()
@@ -24,5 +23,4 @@ class ChatUsers(Users):
         return History(room, int(rand() * 20) - 10, 1 + int(rand() * 10))
 
     def readings(self, keys: int) -> list[ChatOp]:
-        """The list, and each room."""
         return [Rooms(), *(History(f"room {number}") for number in range(keys))]

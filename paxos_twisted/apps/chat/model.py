@@ -1,6 +1,6 @@
-"""The chat as the checker sees it: each room is a part of the state of its own.
+"""The checker model for the chat, with one key per room.
 
-Times of messages are the proposer's and not known to clients before they read them, so they are not compared.
+Message timestamps are not compared, because the proposer assigns them and clients cannot predict them.
 """
 
 from collections.abc import Hashable, Sequence
@@ -31,7 +31,7 @@ from paxos_twisted.apps.model import Operation, Rules, State
 from paxos_twisted.common.sanitize import visible
 
 NOWHERE: Final = ""
-"""The key of a list that can see none of the rooms of the history. No room has this name."""
+"""The placeholder key for a listing whose range contains no room in the history. It is not a valid name."""
 
 Part = tuple[ChatOp, ChatResult | None]
 
@@ -39,42 +39,40 @@ _line = msgspec.msgpack.Encoder().encode
 
 
 class RoomState(NamedTuple):
-    """What a room holds, as far as the history tells."""
+    """The contents of a room, as far as they can be inferred from the history."""
 
     end: int
     lines: tuple[bytes, ...]
-    """The newest messages, up to position `end` - 1, each as bytes without its time."""
+    """The latest messages up to position `end - 1`, each encoded without its timestamp."""
     size: int | None
-    """Bytes of the kept messages; None: it is not known how far back the room remembers (it was in use before)."""
+    """The size of the retained messages in bytes, or None if the room may retain older messages that are unknown."""
 
     @property
     def first(self) -> int:
-        """Position of `lines[0]`."""
+        """The position of `messages[0]`."""
         return self.end - len(self.lines)
 
 
 EMPTY: Final = RoomState(0, (), 0)
 ANY: Final = "any"
-"""What a room holds at which nobody has looked since the history began, when the chat was in use before."""
+"""The value of a room that has not been observed yet, when the initial state is unknown."""
 
 
 class ChatModel(Rules[ChatOp, ChatResult]):
-    """The rules of `paxos_twisted.apps.chat.state_machine.Chat` once more, in their plainest form, one room at a
-    time."""
+    """An independent specification of `Chat` that operates on one room at a time.
+
+    It assumes that no message ID in the history was posted before the history began, which holds for random IDs.
+    """
 
     application = Chat
 
     def __init__(self, *, fresh: bool = True) -> None:
-        """`fresh`: there were no rooms when the history began. Otherwise the first look at a room is believed.
-
-        Ids of messages in the history are new: none was posted before it began. They are random, so that is so.
-        """
         super().__init__(fresh=fresh)
-        self._known: list[str] = []  # every room of the history, in order
-        self._has_removals = not fresh  # perhaps; then a new room may begin anywhere
+        self._known: list[str] = []  # All rooms in the history, sorted.
+        self._has_removals = not fresh  # After a possible removal, a new room may start at any position.
 
     def prepare(self, operations: Sequence[Operation[ChatOp, ChatResult]]) -> None:
-        """Learn all rooms of a history: those that a list does not show do not exist."""
+        """Collect all room names, so that a room omitted from a listing can be checked for absence."""
         known: set[str] = set()
         for operation in operations:
             if not isinstance(operation.op, Rooms):
@@ -85,7 +83,7 @@ class ChatModel(Rules[ChatOp, ChatResult]):
         self._known = sorted(known)
 
     def keys(self, op: ChatOp, result: ChatResult | None) -> tuple[Hashable, ...]:
-        """The room; for a list all rooms of the history in its range."""
+        """Return the room's name or, for a listing, every known name in its range."""
         if not isinstance(op, Rooms):
             return (op.room,)
         last = result.rooms[-1].name if isinstance(result, RoomList) and not result.is_all and result.rooms else None
@@ -93,11 +91,9 @@ class ChatModel(Rules[ChatOp, ChatResult]):
         return found or (NOWHERE,)
 
     def initial(self, key: Hashable) -> Hashable:
-        """Nothing, or anything."""
         return EMPTY if self.fresh or key == NOWHERE else ANY
 
     def step(self, state: State, op: ChatOp, result: ChatResult | None) -> State | None:
-        """Execute `op` where its rooms hold this, see `Model.step`."""
         match op:
             case Post():
                 before = state[0]
@@ -114,15 +110,13 @@ class ChatModel(Rules[ChatOp, ChatResult]):
                 return self._list(state, op, result)
 
     def is_read(self, op: ChatOp, result: ChatResult | None) -> bool:
-        """What only looks, and what was refused."""
         return isinstance(op, History | Rooms) or isinstance(result, ChatError)
 
     def parts(self, op: ChatOp, result: ChatResult | None) -> Sequence[Part] | None:
-        """A list cannot be taken apart: no other operation tells where a room begins and ends, and nothing more."""
+        """Return single-room operations unchanged. A listing has no single-room equivalent and is not decomposed."""
         return None if isinstance(op, Rooms) else ((op, result),)
 
     def misfit(self, op: ChatOp, result: ChatResult) -> str | None:
-        """Why no chat answers like that, whatever its rooms hold."""
         wrong = _misfit(op, result)
         return wrong and f"was answered {self.say_result(op, result)}: {wrong}"
 
@@ -138,10 +132,9 @@ class ChatModel(Rules[ChatOp, ChatResult]):
                 return None
         return state
 
-    # The language of history files and of explanations, see `Rules`.
+    # Formatting
 
     def say_op(self, op: ChatOp) -> str:
-        """As `chatclient` takes it."""
         match op:
             case Post(room=room, body=body):
                 return f"post {room} {_short(body)}"
@@ -153,7 +146,6 @@ class ChatModel(Rules[ChatOp, ChatResult]):
                 return f"remove {room}"
 
     def say_result(self, op: ChatOp, result: ChatResult) -> str:
-        """The answer in a few words."""
         match result:
             case Posted(position):
                 return f"message {position}"
@@ -167,7 +159,6 @@ class ChatModel(Rules[ChatOp, ChatResult]):
                 return f"refused: {chat_refusal(op, result)}"
 
     def say_value(self, key: Hashable, value: Hashable) -> str:
-        """What the room holds."""
         if not isinstance(value, RoomState):
             return f"{key} holds anything or nothing"
         if not value.end:
@@ -185,7 +176,7 @@ def _post(room: Hashable, op: Post, result: ChatResult | None) -> RoomState | st
     if not isinstance(room, RoomState):
         return ANY if result is None else RoomState(result.position + 1, (line,), None)
     for position, kept in enumerate(room.lines, room.first):
-        if kept.startswith(line[: 1 + 2 + 16]):  # the same id: sent again under another session
+        if kept.startswith(line[: 1 + 2 + 16]):  # Same message ID: a retry from another session.
             return room if result is None or result.position == position else None
     if result is not None and result.position != room.end:
         forgotten = room.size is None and result.position < room.first

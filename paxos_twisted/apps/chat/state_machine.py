@@ -1,7 +1,6 @@
-"""The chat: rooms of ordered messages that clients post, read back, and follow while they grow.
+"""The chat state machine: rooms of ordered messages that clients can post to, read and subscribe to.
 
-A room comes into being with its first message. It keeps its newest messages; what is older is forgotten, and `first`
-says from which position on messages are still there. Somebody may remove it, with all that was said there.
+The first post creates a room. Each room retains only its most recent messages.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -29,38 +28,41 @@ from paxos_twisted.statemachine.users import SPEAK_AS
 
 RoomName = Annotated[str, Meta(min_length=1, max_length=CHAT_ROOM_CHARACTERS_MAX)]
 MessageId = Annotated[bytes, Meta(min_length=16, max_length=16)]
-"""128 random bits, chosen by the client that writes the message."""
+"""A random 128-bit ID chosen by the client that posts the message."""
 
 
 class Post(msgspec.Struct, array_like=True, tag=0, frozen=True, gc=False, forbid_unknown_fields=True):
-    """Say something in a room."""
+    """An operation that appends a message to a room."""
 
     room: RoomName
     id: MessageId
     author: Annotated[str, Meta(max_length=CHAT_AUTHOR_CHARACTERS_MAX)]
     body: Annotated[str, Meta(max_length=CHAT_BODY_CHARACTERS_MAX)]
     at: int = 0
-    """When it was proposed, Unix milliseconds; whatever the client writes here is replaced."""
+    """The proposal time in Unix milliseconds. The proposer overwrites the client's value."""
 
 
 class History(msgspec.Struct, array_like=True, tag=1, frozen=True, gc=False, forbid_unknown_fields=True):
-    """Read a room back."""
+    """A query for one page of a room's messages."""
 
     room: RoomName
     start: int = -CHAT_PAGE_MESSAGES_MAX
-    """Position of the first message wanted; negative: counted from the end."""
+    """The position of the first message to return. Negative values count from the end."""
     limit: Annotated[int, Meta(ge=1, le=CHAT_PAGE_MESSAGES_MAX)] = CHAT_PAGE_MESSAGES_MAX
 
 
 class Rooms(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False, forbid_unknown_fields=True):
-    """List the rooms whose names come behind `after`, in the order of their names."""
+    """A query for one page of the rooms whose names sort after `after`."""
 
     after: Annotated[str, Meta(max_length=CHAT_ROOM_CHARACTERS_MAX)] = ""
 
 
 class Remove(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False, forbid_unknown_fields=True):
-    """Forget a room and its messages. Whoever posts there again makes a new one, whose positions lie behind those of
-    all rooms that were ever removed: so a follower never takes a new message for an old one."""
+    """An operation that deletes a room and its messages.
+
+    New rooms start after the positions used by all removed rooms, so a subscriber never mistakes a message in a
+    recreated room for an old one.
+    """
 
     room: RoomName
 
@@ -69,7 +71,7 @@ ChatOp = Post | History | Rooms | Remove
 
 
 class Message(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A message as the room keeps it, and as followers get it."""
+    """A message as stored in a room and delivered to subscribers."""
 
     id: MessageId
     at: int
@@ -78,76 +80,78 @@ class Message(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class Posted(msgspec.Struct, array_like=True, tag=0, frozen=True, gc=False):
-    """The message stands in the room."""
+    """The result of a successful post."""
 
     position: int
-    """Where: 0 is the first message that was ever posted there."""
+    """The message's position in the room. Positions start at 0 unless a room has been removed before."""
 
 
 class Page(msgspec.Struct, array_like=True, tag=1, frozen=True):
-    """Part of a room's history."""
+    """One page of a room's messages."""
 
     first: int
-    """Position of the first message in `messages`."""
+    """The position of `messages[0]`."""
     messages: tuple[Message, ...]
     kept: int
-    """Position of the oldest message that the room still has."""
+    """The position of the room's oldest retained message."""
     end: int
-    """How many messages were ever posted there."""
+    """The position that the room's next message will get."""
 
 
 class RoomLine(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """One room in a list."""
+    """An entry in a room listing."""
 
     name: str
     kept: int
     end: int
     at: int
-    """When its newest message was proposed."""
+    """The proposal time of the room's latest message, in Unix milliseconds."""
 
 
 class RoomList(msgspec.Struct, array_like=True, tag=2, frozen=True):
-    """Some rooms."""
+    """One page of rooms, sorted by name."""
 
     rooms: tuple[RoomLine, ...]
     is_all: bool
-    """No more rooms come behind these."""
 
 
 class ChatError(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False):
-    """What was asked cannot be done; nothing was changed."""
+    """The result of a rejected operation."""
 
     error: str
-    """Why, in a word (see `refusals`). name: no room can have it. unknown: there is no such room."""
+    """The error code: "name" (invalid room name) or "unknown" (no such room)."""
 
 
 class Removed(msgspec.Struct, array_like=True, tag=4, frozen=True, gc=False):
-    """The room is gone."""
+    """The result of removing a room."""
 
     messages: int
-    """How many it still had."""
+    """The number of messages deleted."""
 
 
 ChatResult = Posted | Page | RoomList | ChatError | Removed
 
 
 class Room(msgspec.Struct, array_like=True, gc=False):
-    """What the state holds of a room, beside its messages."""
+    """The stored state of a room, excluding its messages."""
 
     kept: int
-    """Position of the oldest message that is kept."""
+    """The position of the oldest retained message."""
     end: int
-    """Position of the next message; kept <= end."""
+    """The position of the next message. It is never less than `oldest`."""
     bytes: int
-    """Size of the kept messages, as `size_of` counts."""
+    """The sum of `message_size` over the retained messages."""
     at: int
 
 
 class Chat(Application):
-    """Rooms and their messages.
+    """The state machine for rooms and their messages.
 
-    Invariants: a room keeps the messages kept … end - 1, without gaps; at most CHAT_ROOM_MESSAGES_MAX of them and, but
-    for the newest one, CHAT_ROOM_BYTES_MAX bytes. `ids` knows exactly the messages that are kept.
+    Invariants:
+
+    - A room retains the messages at positions `oldest` through `end - 1`, without gaps.
+    - It retains at most `CHAT_ROOM_MESSAGES_MAX` messages and `CHAT_ROOM_BYTES_MAX` bytes, but always the latest one.
+    - `ids` indexes exactly the retained messages.
     """
 
     name = "chat"
@@ -168,22 +172,19 @@ class Chat(Application):
         self.messages: Table[tuple[str, int], Message] = Table("messages", tuple[tuple[str, int], Message])
         self.ids: Table[tuple[str, bytes], int] = Table("ids", tuple[tuple[str, bytes], int])
         self.horizon: Table[int, int] = Table("horizon", tuple[int, int])
-        """One row, 0: where the positions of a new room begin. There is none before a room was removed."""
+        """The first position for new rooms, stored under key 0. The table is empty until a room is removed."""
         self.bytes = 0
-        """What the messages of all rooms count for. No part of the state: it follows from it."""
+        """The size of all retained messages. It is derived from the state and not replicated."""
         self.posted = 0
-        """Messages that this replica has put into rooms since it started, for the metrics. No part of the state."""
+        """Messages posted since this replica started. The count is only for metrics and is not replicated."""
 
     def tables(self) -> Iterable[Table[Any, Any]]:
-        """Rooms, their messages, where each message id stands, and where new rooms begin."""
         return self.rooms, self.messages, self.ids, self.horizon
 
     def derive(self) -> None:
-        """How long the messages are."""
         self.bytes = sum(room.bytes for part in self.rooms.parts for room in part.values())
 
     def wrong_rows(self) -> Iterator[WrongRow]:
-        """See `paxos_twisted.apps.row_validation`."""
         for name, room in self.rooms.items():
             if not (0 < len(name) <= CHAT_ROOM_CHARACTERS_MAX and is_name(name)):
                 yield self.rooms, name, "no room can have this name"
@@ -208,17 +209,16 @@ class Chat(Application):
                 yield self.horizon, key, "there is one row, 0, with a position"
 
     def needs(self, op: ChatOp) -> Sequence[str]:
-        """Everybody may read everything, and write under his own name."""
+        """Allow any user to read, and to post under their own name. Removing a room requires `moderator`."""
         if type(op) is Post:
             return (SPEAK_AS + op.author,)
         return ("moderator",) if type(op) is Remove else ()
 
     def needs_to_follow(self, topic: str) -> Sequence[str]:
-        """Nothing."""
         return ()
 
     def price(self, op: ChatOp) -> int:
-        """A long message may push out many short ones."""
+        """Estimate the cost of `op`. A post's cost grows with its length, because it may evict many short messages."""
         if type(op) is Post:
             return 1 + len(op.body) // 16
         if type(op) is Remove:
@@ -226,11 +226,10 @@ class Chat(Application):
         return 5 + op.limit // 5 if type(op) is History else 30
 
     def grows(self, op: ChatOp) -> bool:
-        """What brings a message."""
         return type(op) is Post
 
     def adds(self, op: ChatOp) -> bool:
-        """A message for which no older one is forgotten."""
+        """Return whether `op` would add a message without evicting one."""
         if type(op) is not Post:
             return False
         room = self.rooms.get(op.room)
@@ -239,29 +238,24 @@ class Chat(Application):
         return room.bytes + size_of(Message(op.id, op.at, op.author, op.body)) <= CHAT_ROOM_BYTES_MAX
 
     def size(self) -> int:
-        """With the messages."""
         return super().size() + self.bytes
 
     def measure(self) -> tuple[int, int, int]:
-        """See `numbers`."""
         return len(self.rooms), len(self.messages), self.posted
 
     def outcome(self, result: ChatResult) -> str:
-        """Only an error is a refusal."""
         return "rejected" if type(result) is ChatError else "ok"
 
     def footprint(self, op: ChatOp) -> Footprint:
-        """The room: rooms have nothing to do with each other, unless one is removed."""
+        """Use the room as the key. Listings and removals, which update the shared watermark, touch all rooms."""
         if isinstance(op, Rooms | Remove):
             return Footprint(writes=isinstance(op, Remove), everything=True)
         return Footprint((op.room,), writes=isinstance(op, Post))
 
     def stamp(self, op: ChatOp, now_ms: int) -> ChatOp:
-        """Messages carry the time at which they were proposed."""
         return msgspec.structs.replace(op, at=now_ms) if type(op) is Post else op
 
     def apply(self, op: ChatOp, client: int) -> ChatResult:
-        """Execute one operation."""
         if type(op) is Post:
             return self._post(op)
         if type(op) is History:
@@ -272,11 +266,9 @@ class Chat(Application):
         return self._remove(op)
 
     def feeds_of(self, op: ChatOp, result: ChatResult) -> Sequence[str]:
-        """A room is a topic."""
         return (op.room,) if type(op) is Post and type(result) is Posted else ()
 
     def read_feed(self, topic: str, start: int, limit: int) -> tuple[int, Sequence[Message]]:
-        """The room's messages, see `Application.read_feed`."""
         room = self.rooms.get(topic)
         if room is None:
             return max(start, 0), ()
@@ -289,7 +281,7 @@ class Chat(Application):
     def _post(self, op: Post) -> Posted | ChatError:
         name = op.room
         known = self.ids.get((name, op.id))
-        if known is not None:  # sent again under another session
+        if known is not None:  # A retry from another session.
             return Posted(known)
         room = self.rooms.change(name)
         if room is None:
@@ -356,5 +348,5 @@ class Chat(Application):
 
 
 def size_of(message: Message) -> int:
-    """Bytes that a message counts for: its texts, and about what stands around them."""
+    """Return a message's accounted size in bytes: its author and body plus a fixed overhead."""
     return len(message.author.encode()) + len(message.body.encode()) + 48

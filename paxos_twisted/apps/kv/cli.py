@@ -1,4 +1,4 @@
-"""The key-value store as its clients see it: operations in words, values byte by byte, the options of the bench."""
+"""Commands, output formatting and benchmark options for `kvclient`."""
 
 import shlex
 from collections.abc import Mapping
@@ -37,7 +37,7 @@ def _text(text: str) -> str:
 
 
 def _bytes(text: str) -> bytes:
-    return text.encode("utf-8", "surrogateescape")  # a word of the command line may be any bytes
+    return text.encode("utf-8", "surrogateescape")  # Command-line arguments may contain arbitrary bytes.
 
 
 def _limit(text: str) -> int:
@@ -59,12 +59,12 @@ LIMIT: Final = Field("limit", "limit", _limit)
 
 
 class Mix(click.ParamType[dict[str, float]]):
-    """Shares of operations, e.g. get=80,put=20."""
+    """A Click parameter type for operation percentages, such as `get=80,put=20`."""
 
     name = "mix"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> dict[str, float]:
-        """Percentages by kind, in the order of `KINDS`, without those that are 0."""
+        """Return the nonzero percentages by operation kind, in the order of `KINDS`."""
         if isinstance(value, dict):
             return value
         shares: dict[str, float] = {}
@@ -83,7 +83,7 @@ class Mix(click.ParamType[dict[str, float]]):
 
 
 class KvSide(ClientSide):
-    """The client side of `paxos_twisted.apps.kv.state_machine`."""
+    """The command-line interface of the key-value store."""
 
     application = "kv"
     unit = "operation"
@@ -124,22 +124,20 @@ class KvSide(ClientSide):
     )
 
     def split(self, line: str) -> list[str]:
-        """As a shell does."""
+        """Split a line using shell quoting rules."""
         try:
             return shlex.split(line)
         except ValueError:
             raise FormError("a quote is not closed, or nothing follows a backslash") from None
 
     def did(self, op: KvOp, result: KvResult) -> bool:
-        """A value was found, set or deleted. What did not exist need not be deleted: that is done, too."""
+        """Return whether `op` succeeded. Getting a missing key fails, but deleting one succeeds."""
         return not (isinstance(result, Different | Denied) or (isinstance(result, Value) and result.value is None))
 
     def is_rejected(self, op: KvOp, result: KvResult) -> bool:
-        """A get of nothing is not the store's refusal."""
         return isinstance(result, Different | Denied)
 
     def say(self, op: KvOp, result: KvResult) -> str:
-        """The value, the pairs, or what became of it."""
         match result:
             case Value(value):
                 assert isinstance(op, Get)
@@ -157,14 +155,14 @@ class KvSide(ClientSide):
         return "done"
 
     def note(self, op: KvOp, result: KvResult) -> str:
-        """Where a list goes on."""
+        """Return the command for the next page of a truncated listing."""
         if isinstance(op, List) and isinstance(result, Page) and result.more:
             words = [op.prefix, result.pairs[-1][0], *([] if op.limit == KV_PAGE_KEYS_MAX else [str(op.limit)])]
             return f"there are more: list {visible(shlex.join(words))}"
         return ""
 
     def raw(self, op: KvOp, result: KvResult) -> bytes | None:
-        """A value byte by byte; a list as lines of key, tab, value."""
+        """Return a value unmodified, or a listing as tab-separated lines."""
         if isinstance(result, Value):
             return result.value
         if isinstance(result, Page):
@@ -172,7 +170,6 @@ class KvSide(ClientSide):
         return None
 
     def bench_options(self, command: Function) -> Function:
-        """What is read and written."""
         percent = click.FloatRange(0, 100)
         options = [
             click.option("--reads", type=percent, help="Bench: percentage of gets; the rest are puts.  [default: 50]"),
@@ -218,7 +215,6 @@ class KvSide(ClientSide):
         return command
 
     def workload_of(self, given: dict[str, Any]) -> dict[str, Any]:
-        """Everything that says which operations are drawn."""
         reads, mix = given.pop("reads"), given.pop("mix")
         keys, value_size = given.pop("keys"), given.pop("value_size")
         distribution, skew, conflicts = given.pop("distribution"), given.pop("skew"), given.pop("conflicts")
@@ -237,11 +233,10 @@ class KvSide(ClientSide):
         return options | ({"skew": 0.99 if skew is None else skew} if distribution == ZIPF else {})
 
     def workload(self, seed: int, process: int, options: Mapping[str, Any]) -> KvWorkload:
-        """See `KvWorkload`."""
         return KvWorkload(seed, process, options)
 
     def say_workload(self, options: Mapping[str, Any]) -> str:
-        """E.g. "get 50 %, put 50 %, 1000 keys, uniform, 100 bytes"."""
+        """Return a summary such as "get 50%, put 50%, 1000 keys, uniform, 100 bytes"."""
         words = [f"{kind} {share:g} %" for kind, share in options["mix"].items()]
         words.append(f"{options['keys']} keys")
         if "conflicts" in options:

@@ -1,11 +1,11 @@
-"""Why the key-value store did not do what it was asked, as sentences for people."""
+"""Human-readable messages for the key-value store's error codes."""
 
 from paxos_twisted.apps.kv.limits import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX
 from paxos_twisted.apps.kv.state_machine import CompareAndSet, Denied, KvOp, List, Put
 
 
 def kv_refusal(op: KvOp, result: Denied) -> str:
-    """Why the store denied an operation."""
+    """Return the error message for an operation with an invalid argument."""
     match op, result.error:
         case Put(value=value) | CompareAndSet(value=value), "value":
             return f"a value of {len(value)} bytes; {KV_VALUE_BYTES_MAX} are allowed"

@@ -1,4 +1,4 @@
-"""Users of the key-value store."""
+"""Random key-value operations for tests."""
 
 from collections.abc import Callable
 
@@ -7,10 +7,10 @@ from paxos_twisted.apps.kv.state_machine import CompareAndSet, Delete, Get, KvOp
 
 
 class KvUsers(Users):
-    """Puts, gets, deletes, compare-and-sets, and lists where the bank has transfers."""
+    """A generator of all key-value operations. `transfer_share` sets the fraction of listings."""
 
     def draw(self, rand: Callable[[], float], habits: Habits, client: int) -> KvOp:
-        """An operation. Few different values, so that some comparisons succeed."""
+        """Generate an operation, using few distinct values so that some comparisons succeed."""
         is_own = rand() < habits.own_share
         key = f"own/{client}" if is_own else f"key/{int(rand() * habits.accounts)}"
         value, choice = b"%d" % (rand() * 4), rand()
@@ -25,5 +25,5 @@ class KvUsers(Users):
         return CompareAndSet(key, None if rand() < 0.3 else b"%d" % (rand() * 4), value)
 
     def readings(self, keys: int) -> list[List]:
-        """All keys fit one page."""
+        """Return a single listing, since all generated keys fit in one page."""
         return [List()]

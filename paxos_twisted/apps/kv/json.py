@@ -1,6 +1,6 @@
-"""The key-value store's operations and answers as JSON: in histories, in reports, for programs.
+"""JSON conversion of key-value operations and results.
 
-A value that is UTF-8 text is a JSON string; other bytes are {"base64": "…"}; no value is null.
+A UTF-8 value becomes a JSON string, other bytes become `{"base64": "…"}`, and a missing value becomes null.
 """
 
 from base64 import b64decode, b64encode
@@ -60,7 +60,7 @@ _read_result_line = msgspec.json.Decoder(_ResultLine).decode
 
 
 def value_json(value: bytes | None) -> object:
-    """A value as JSON."""
+    """Convert a value to a string, a base64 object or None."""
     if value is None:
         return None
     try:
@@ -70,7 +70,7 @@ def value_json(value: bytes | None) -> object:
 
 
 def op_json(op: KvOp) -> Json:
-    """The inverse of `read_op`."""
+    """Convert an operation to a JSON object that `decode_op` accepts."""
     match op:
         case Get(key):
             return {"kind": "get", "key": key}
@@ -85,7 +85,7 @@ def op_json(op: KvOp) -> Json:
 
 
 def result_json(result: KvResult) -> Json:
-    """The inverse of `read_result`."""
+    """Convert a result to a JSON object that `decode_result` accepts."""
     match result:
         case Done():
             return {"done": True}
@@ -102,10 +102,10 @@ def result_json(result: KvResult) -> Json:
 
 
 def read_op(raw: bytes) -> KvOp:
-    """Decode an operation.
+    """Decode an operation from JSON.
 
     Raises:
-        msgspec.DecodeError: it is none.
+        msgspec.DecodeError: `raw` is not a valid operation.
     """
     line = _read_op_line(raw)
     match line.kind:
@@ -123,10 +123,10 @@ def read_op(raw: bytes) -> KvOp:
 
 
 def read_result(raw: bytes) -> KvResult:
-    """Decode an answer.
+    """Decode a result from JSON.
 
     Raises:
-        msgspec.DecodeError: it is none.
+        msgspec.DecodeError: `raw` is not a valid result.
     """
     line = _read_result_line(raw)
     if line.error is not None:
@@ -143,7 +143,7 @@ def read_result(raw: bytes) -> KvResult:
 
 
 def show(value: bytes) -> str:
-    """A value for people, in one line: text where it is text, else escapes like those of Python."""
+    """Format a value as one line, with Python-style escapes for binary data and control characters."""
     try:
         text = value.decode()
     except UnicodeDecodeError:

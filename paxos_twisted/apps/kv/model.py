@@ -1,7 +1,7 @@
-"""The key-value store as the checker sees it: each key is a part of the state of its own.
+"""The checker model for the key-value store.
 
-A page of a list reads, at one moment, all keys that lie in its range: those that it shows, and all others that occur in
-the history, which must be absent then. So it is exact that a list is one operation and not many.
+One page of a listing is modeled as an atomic read of every key in its range. Keys in that range that occur elsewhere in
+the history but not in the page must be absent at that point.
 """
 
 from bisect import bisect_left, bisect_right
@@ -31,13 +31,13 @@ from paxos_twisted.apps.kv.state_machine import (
 from paxos_twisted.apps.model import Operation, Rules, State
 
 ABSENT: Final = None
-"""What a key holds that does not exist."""
+"""The value of a key that does not exist."""
 
 ANY: Final = "any"
-"""What a key holds at which nobody has looked since the history began, when the store was in use before. No bytes."""
+"""The value of a key that has not been observed yet, when the initial state is unknown."""
 
 NOWHERE: Final = ""
-"""The key of a list that can see none of the keys of the history. Nobody can use it: the store denies it."""
+"""The placeholder key for a listing whose range contains no key in the history. The store rejects it as a key."""
 
 TOO_LONG: Final = Denied("value")
 
@@ -52,22 +52,20 @@ _ANSWERS: Final[dict[type, type | UnionType]] = {
 }
 
 _SHOWN_BYTES: Final = 40
-"""Of a value in an explanation."""
+"""The number of bytes of a value shown in checker output."""
 
 
 class KvModel(Rules[KvOp, KvResult]):
-    """The rules of `paxos_twisted.apps.kv.state_machine.KeyValueStore` once more, in their plainest form, one key at a
-    time."""
+    """An independent specification of `KeyValueStore` that operates on one key at a time."""
 
     application = KeyValueStore
 
     def __init__(self, *, fresh: bool = True) -> None:
-        """`fresh`: the store was empty when the history began. Otherwise the first look at a key is believed."""
         super().__init__(fresh=fresh)
-        self._known: list[str] = []  # every key of the history, in order
+        self._known: list[str] = []  # All keys in the history, sorted.
 
     def prepare(self, operations: Sequence[Operation[KvOp, KvResult]]) -> None:
-        """Learn all keys of a history: those that a list does not show are absent."""
+        """Collect all keys, so that a key omitted from a listing can be checked for absence."""
         known: set[str] = set()
         for operation in operations:
             if not isinstance(operation.op, List):
@@ -77,7 +75,7 @@ class KvModel(Rules[KvOp, KvResult]):
         self._known = sorted(known)
 
     def keys(self, op: KvOp, result: KvResult | None) -> tuple[Hashable, ...]:
-        """The key; for a list all keys of the history in its range, which ends with its last key if there is more."""
+        """Return the key or, for a listing, every known key in the range that the page covers."""
         if not isinstance(op, List):
             return (op.key,)
         known = self._known
@@ -94,11 +92,9 @@ class KvModel(Rules[KvOp, KvResult]):
         return tuple(found) or (NOWHERE,)
 
     def initial(self, key: Hashable) -> Hashable:
-        """Nothing, or anything."""
         return ABSENT if self.fresh or key == NOWHERE else ANY
 
     def step(self, state: State, op: KvOp, result: KvResult | None) -> State | None:
-        """Execute `op` where its keys hold this, see `Model.step`."""
         if isinstance(op, List):
             return self._step_list(state, op, result)
         held = state[0]
@@ -108,7 +104,7 @@ class KvModel(Rules[KvOp, KvResult]):
         return None if result is not None and answer != result else (after,)
 
     def is_read(self, op: KvOp, result: KvResult | None) -> bool:
-        """What only looks, and what changed nothing or must be denied."""
+        """Treat queries, rejected writes and deletions of missing keys as reads."""
         if isinstance(op, Get | List) or isinstance(result, Different | Denied):
             return True
         if isinstance(result, Deleted):
@@ -116,7 +112,7 @@ class KvModel(Rules[KvOp, KvResult]):
         return result is None and _denial(op) is not None
 
     def parts(self, op: KvOp, result: KvResult | None) -> Sequence[Part]:
-        """A page is a get of each key in its range to who sees one key only."""
+        """Split a listing into one `Get` for each key in its range."""
         if not isinstance(op, List):
             return ((op, result),)
         if not isinstance(result, Page):
@@ -125,7 +121,6 @@ class KvModel(Rules[KvOp, KvResult]):
         return [(Get(str(key)), Value(shown.get(str(key)))) for key in self.keys(op, result) if key != NOWHERE]
 
     def misfit(self, op: KvOp, result: KvResult) -> str | None:
-        """Why no store answers like that, whatever it holds."""
         wrong = _misfit(op, result)
         return wrong and f"was answered {self.say_result(op, result)}: {wrong}"
 
@@ -142,7 +137,7 @@ class KvModel(Rules[KvOp, KvResult]):
         return tuple(after)
 
     def _step_from_any(self, state: State, op: KvOp, result: KvResult | None) -> State | None:
-        """Where anything may be held. What was not said stays unknown."""
+        """Apply `op` to a key with an unknown value, inferring the new value where possible."""
         if result is not None and _misfit(op, result) is not None:
             return None
         if self.is_read(op, result):
@@ -155,26 +150,21 @@ class KvModel(Rules[KvOp, KvResult]):
             return (op.value,)
         return (ABSENT,) if isinstance(op, Delete) else state
 
-    # The language of history files and of explanations, see `Rules`.
+    # JSON conversion and formatting
 
     def read_op(self, raw: bytes) -> KvOp:
-        """See `paxos_twisted.apps.kv.json`."""
         return read_op(raw)
 
     def read_result(self, raw: bytes) -> KvResult:
-        """See `paxos_twisted.apps.kv.json`."""
         return read_result(raw)
 
     def write_op(self, op: KvOp) -> dict[str, object]:
-        """The inverse of `read_op`."""
         return op_json(op)
 
     def write_result(self, result: KvResult) -> dict[str, object]:
-        """The inverse of `read_result`."""
         return result_json(result)
 
     def say_op(self, op: KvOp) -> str:
-        """As `kvclient` takes it, e.g. "put a 1"."""
         match op:
             case Get(key):
                 return f"get {key}"
@@ -191,7 +181,6 @@ class KvModel(Rules[KvOp, KvResult]):
                 return " ".join(word for word in ("list", prefix, after) if word)
 
     def say_result(self, op: KvOp, result: KvResult) -> str:
-        """The answer in a few words."""
         match result:
             case Done():
                 return "done"
@@ -210,14 +199,13 @@ class KvModel(Rules[KvOp, KvResult]):
                 return f"denied: {kv_refusal(op, result)}"
 
     def say_value(self, key: Hashable, value: Hashable) -> str:
-        """What the key holds."""
         if value is ANY:
             return f"{key} holds anything or nothing"
         return f"{key} does not exist" if value is ABSENT else f"{key} holds {_short(value)}"  # type: ignore[arg-type]
 
 
 def _execute(held: bytes | None, op: Get | Put | Delete | CompareAndSet) -> tuple[bytes | None, KvResult]:
-    """What a key holds afterwards, and the answer."""
+    """Return the key's new value and the result of `op`."""
     denied = _denial(op)
     if denied is not None:
         return held, denied
@@ -233,7 +221,7 @@ def _execute(held: bytes | None, op: Get | Put | Delete | CompareAndSet) -> tupl
 
 
 def _denial(op: KvOp) -> Denied | None:
-    """What every store answers to a request that none carries out, whatever it holds."""
+    """Return the rejection that `op` gets regardless of the state, or None if there is none."""
     if isinstance(op, List):
         return next((Denied(name) for name in ("prefix", "after") if _size(getattr(op, name)) > KV_KEY_BYTES_MAX), None)
     if not 0 < _size(op.key) <= KV_KEY_BYTES_MAX:

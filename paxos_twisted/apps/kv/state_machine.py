@@ -1,8 +1,8 @@
-"""The key-value store: names that hold bytes. Read, write, delete, compare and set, list by prefix.
+"""The key-value state machine, with get, put, delete, compare-and-set and prefix listing.
 
-Keys are text, ordered by their code points (as their UTF-8 bytes are). What a client may not do is answered like
-everything else; see limits.py for the sizes. Every operation but `List` touches one key only, so an
-engine that knows what interferes has much to do in parallel.
+Keys are strings ordered by code point, which matches the order of their UTF-8 bytes. An operation that exceeds the size
+limits gets an error result. Every operation except `List` touches a single key, so few commands interfere in a
+leaderless engine.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -18,39 +18,39 @@ from paxos_twisted.statemachine.table import Table
 
 
 class Get(msgspec.Struct, array_like=True, tag=0, frozen=True, gc=False, forbid_unknown_fields=True):
-    """Read a key."""
+    """A query for a key's value."""
 
     key: str
 
 
 class Put(msgspec.Struct, array_like=True, tag=1, frozen=True, gc=False, forbid_unknown_fields=True):
-    """Let a key hold a value, whatever it holds now."""
+    """An operation that sets a key unconditionally."""
 
     key: str
     value: bytes
 
 
 class Delete(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False, forbid_unknown_fields=True):
-    """Let a key not exist."""
+    """An operation that deletes a key if it exists."""
 
     key: str
 
 
 class CompareAndSet(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False, forbid_unknown_fields=True):
-    """Let a key hold a value if it holds the expected one, byte by byte."""
+    """An operation that sets a key if its current value equals `expected`."""
 
     key: str
     expected: bytes | None
-    """None: if the key does not exist."""
+    """The required current value, or None to require that the key does not exist."""
     value: bytes
 
 
 class List(msgspec.Struct, array_like=True, tag=4, frozen=True, gc=False, forbid_unknown_fields=True):
-    """Read the keys that begin with a prefix, in order, with their values: one page of them."""
+    """A query for one page of the keys that start with `prefix`, with their values."""
 
     prefix: str = ""
     after: str = ""
-    """Only keys behind this one: the last key of the page before."""
+    """The exclusive start key, normally the last key of the previous page."""
     limit: Annotated[int, Meta(ge=1, le=KV_PAGE_KEYS_MAX)] = KV_PAGE_KEYS_MAX
 
 
@@ -59,42 +59,44 @@ KvOp = Get | Put | Delete | CompareAndSet | List
 
 
 class Done(msgspec.Struct, array_like=True, tag=0, frozen=True, gc=False):
-    """The key holds the value now."""
+    """The result of a successful `Put` or `CompareAndSet`."""
 
 
 class Value(msgspec.Struct, array_like=True, tag=1, frozen=True, gc=False):
-    """What the key holds."""
+    """The result of a `Get`."""
 
     value: bytes | None
-    """None: the key does not exist."""
+    """The key's value, or None if the key does not exist."""
 
 
 class Deleted(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False):
-    """The key does not exist now."""
+    """The result of a `Delete`."""
 
     was_there: bool
 
 
 class Different(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False):
-    """Not set: the key does not hold what was expected. What it holds is not said: outcomes of writes are kept for
-    repetitions, and must be short."""
+    """The result of a `CompareAndSet` whose comparison failed.
+
+    It omits the current value, because write results are cached for deduplication and must stay small.
+    """
 
     was_there: bool
 
 
 class Page(msgspec.Struct, array_like=True, tag=4, frozen=True, gc=False):
-    """Keys and what they hold, in the order of the keys."""
+    """One page of key-value pairs, sorted by key. Each page is read atomically, but separately from other pages."""
 
     pairs: tuple[tuple[str, bytes], ...]
     more: bool
-    """There are further ones; ask again with the last key as `after`. Each page is true for one moment of its own."""
+    """Whether more keys follow. To fetch them, repeat the query with the last key as `after`."""
 
 
 class Denied(msgspec.Struct, array_like=True, tag=5, frozen=True, gc=False):
-    """Nothing was done: the store does not do that."""
+    """The result of an operation that was rejected because an argument is empty or too long."""
 
     error: str
-    """What is empty or too long, in a word: key, value, prefix, after (see `paxos_twisted.apps.kv.error_messages`)."""
+    """The name of the invalid argument: "key", "value", "prefix" or "after"."""
 
 
 KvResult = Done | Value | Deleted | Different | Page | Denied
@@ -108,7 +110,7 @@ _WAS_THERE, _WAS_NOT_THERE = Deleted(True), Deleted(False)
 
 
 class KeyValueStore(Application):
-    """Keys and values."""
+    """The state machine for an ordered map from strings to bytes."""
 
     name = "kv"
     op_type = KvOp
@@ -119,14 +121,12 @@ class KeyValueStore(Application):
     def __init__(self) -> None:
         self.entries: Table[str, bytes] = Table("entries", tuple[str, bytes])
         self.bytes = 0
-        """The length of all keys and values. No part of the state: it follows from it."""
+        """The size of all keys and values. It is derived from the state and not replicated."""
 
     def tables(self) -> Iterable[Table[str, bytes]]:
-        """The entries are the whole state."""
         return (self.entries,)
 
     def derive(self) -> None:
-        """The length of all keys and values."""
         self.bytes = sum(_length(key) + len(value) for part in self.entries.parts for key, value in part.items())
 
     def wrong_rows(self) -> Iterator[WrongRow]:
@@ -148,40 +148,36 @@ class KeyValueStore(Application):
                 return (f"write {op.key}",)
 
     def price(self, op: KvOp) -> int:
-        """Reads may answer with as much as a value or a page holds."""
+        """Charge more for reads, whose replies can be as large as a value or a page."""
         return 5 + op.limit // 8 if type(op) is List else _PRICES[type(op)]
 
     def grows(self, op: KvOp) -> bool:
-        """What brings a value."""
         return type(op) is Put or type(op) is CompareAndSet
 
     def adds(self, op: KvOp) -> bool:
-        """A key, or a longer value than it has."""
+        """Return whether `op` would create a key or lengthen its value."""
         if type(op) is not Put and type(op) is not CompareAndSet:
             return False
         held = self.entries.get(op.key)
         return held is None or len(op.value) > len(held)
 
     def size(self) -> int:
-        """With the keys and values."""
         return super().size() + self.bytes
 
     def op_name(self, op: KvOp) -> str:
-        """The word for it."""
         return _NAMES[type(op)]
 
     def outcome(self, result: KvResult) -> str:
-        """A get of nothing is "ok": that is the answer. A comparison that failed is "rejected"."""
+        """Count failed comparisons and invalid arguments as rejections. Getting a missing key is "ok"."""
         return "rejected" if isinstance(result, Different | Denied) else "ok"
 
     def footprint(self, op: KvOp) -> Footprint:
-        """The key. A list reads everything: which keys there will be is not known before."""
+        """Return the key that `op` touches. A listing reads everything, because its keys are not known in advance."""
         if isinstance(op, List):
             return Footprint((), writes=False, everything=True)
         return Footprint((op.key,), writes=not isinstance(op, Get))
 
     def apply(self, op: KvOp, client: int) -> KvResult:
-        """Execute one operation. What is denied changes nothing."""
         if isinstance(op, List):
             return self._list(op)
         key = op.key
@@ -240,5 +236,5 @@ def _length(key: str) -> int:
 
 
 def _is_key(key: str) -> bool:
-    """Whether `key` can be one."""
+    """Check a key's length, without encoding it if it fits even at four bytes per character."""
     return 0 < len(key) * 4 <= KV_KEY_BYTES_MAX or 0 < len(key.encode()) <= KV_KEY_BYTES_MAX

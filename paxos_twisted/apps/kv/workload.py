@@ -1,4 +1,4 @@
-"""Random key-value operations for the bench, the same for the same seed: which kinds, which keys, which values."""
+"""The reproducible benchmark workload for the key-value store."""
 
 from bisect import bisect_right
 from collections.abc import Mapping
@@ -15,26 +15,25 @@ ZIPF: Final = "zipf"
 DISTRIBUTIONS: Final = (UNIFORM, ZIPF)
 
 LIST_LIMIT: Final = 10
-"""Keys that a list of the bench asks for."""
+"""The page size of generated listings."""
 
 BENCH_KEYS_MAX: Final = 1_000_000
-"""Keys that a bench may draw from: their weights are kept in memory (about 36 MB)."""
+"""Maximum size of the key space. At this size, the Zipf weights use about 36 MB."""
 
 HOT_KEY: Final = "hot"
-"""The key that all clients share when the plan gives a rate of conflicts."""
+"""The key that all clients share when a conflict rate is set."""
 
 
 class KvWorkload:
-    """An endless sequence of operations.
+    """An infinite source of key-value operations.
 
-    With `conflicts` a given share of the operations is on one key that all clients use, and the others are on keys of
-    the client's own: the measure of the EPaxos paper. Otherwise all clients draw from the same keys. Each value tells
-    who wrote it and is written once (unless the plan wants values shorter than that), so that histories are worth
-    checking.
+    With the `conflicts` option, that percentage of operations uses one shared key and the rest use per-client keys, as
+    in the EPaxos paper. Otherwise all clients use the same key space. Unless truncated by `value_size`, each value is
+    unique and identifies its writer, which makes linearizability checks more sensitive.
     """
 
     def __init__(self, seed: int, process: int, options: Mapping[str, Any]) -> None:
-        """`options` are those of `paxos_twisted.apps.kv.cli`, as `KvSide.workload_of` returns them."""
+        """Create the workload for client `process`, with `options` from `KvCli.pop_workload_options`."""
         self._rng = Random(f"kv/{seed}/{process}")
         self._process = process
         self._kinds, self._shares = zip(*options["mix"].items(), strict=True)
@@ -47,7 +46,6 @@ class KvWorkload:
         self._last: tuple[str, bytes] | None = None
 
     def next(self) -> KvOp:
-        """Draw one operation."""
         (kind,) = self._rng.choices(self._kinds, self._shares)
         match kind:
             case "get":
@@ -61,7 +59,7 @@ class KvWorkload:
             case "list":
                 key = self._key()
                 return List(key[:-1] or key, limit=LIST_LIMIT)
-        # Half of the comparisons expect what this client wrote last: they succeed if nobody was faster.
+        # Half of the comparisons expect this client's last write, so they succeed unless the key has changed since.
         if self._last is not None and self._rng.random() < 0.5:
             key, expected = self._last
             self._last = key, self._value()
@@ -85,8 +83,8 @@ class KvWorkload:
 
 @lru_cache(maxsize=4)
 def zipf_ranks(keys: int, skew: float) -> tuple[int, ...]:
-    """Cumulated weights of keys 0 … keys-1, where key i is drawn in proportion to 1 / (i + 1) ** skew.
+    """Return cumulative weights that select key `i` in proportion to `1 / (i + 1) ** skew`.
 
-    Integers, so that the same seed draws the same keys on machines that round differently.
+    The weights are integers, so that a seed selects the same keys on hosts with different floating-point rounding.
     """
     return tuple(accumulate(max(1, round(2**32 / rank**skew)) for rank in range(1, keys + 1)))

@@ -1,12 +1,11 @@
-"""The wait of a client, cut into the phases of the failover that caused it.
+"""Attribution of a client outage to the phases of the failover that caused it.
 
-At each moment one thing keeps the client from its answer. Until the new leader is ready that is the cluster: somebody
-must notice (detect), be chosen (elect), ask a majority what was voted (phase 1) and decide it again (fill). From then
-on it is the client, until its request is where it belongs: it waits for a timer of its own (client timeout), or
-connects and asks around (reconnect). The rest is an ordinary commit, the first one (first commit).
+Each instant is attributed to the step on the critical path. Until the new leader is ready, that step is in the cluster:
+failure detection, election, phase 1, and deciding the recovered slots (gap filling). After that it is in the client,
+which waits for one of its timers or reconnects and follows redirects. The remainder is the first commit.
 
-So the phases follow each other without gap or overlap, and their sum is the wait. What the client does while the
-cluster has no leader costs nothing and is not counted: it would have had to wait anyway.
+The phases are contiguous and sum to the length of the outage. Client activity while the cluster has no leader is not on
+the critical path and is not counted.
 """
 
 from collections.abc import Iterator, Mapping
@@ -26,7 +25,7 @@ RECONNECT = "reconnect"
 FIRST_COMMIT = "first_commit"
 
 PHASES = (DETECT, ELECT, PHASE1, FILL, CLIENT_TIMEOUT, RECONNECT, FIRST_COMMIT)
-"""In their order. Two more may stand around them: what came before the fault, and time in which too few nodes ran."""
+"""The failover phases in order. `BEFORE_FAULT` and `DOWN` segments can precede them."""
 
 NAMES = {
     BEFORE: "before the fault",
@@ -42,10 +41,10 @@ NAMES = {
 
 SUM_SPARE_MS = 5.0
 SUM_SPARE_SHARE = 0.02
-"""The phases make up the wait within whichever of these is more."""
+"""Relative tolerance for unattributed time. The larger of the absolute and relative tolerances applies."""
 
 TURN_NS = 2_000_000
-"""A shorter wait for one's turn to campaign is the ordinary course of events, not a timer."""
+"""Delay before a campaign above which the time is attributed to the election backoff timer."""
 
 DETECTOR = "failure detector's delay"
 
@@ -53,53 +52,53 @@ MS = 1_000_000
 
 
 class NoFailover(Exception):
-    """There is nothing to split: leadership did not move during this wait. The text says what is known."""
+    """No failover occurred during the outage, or there is no record of one."""
 
 
 @dataclass(frozen=True)
 class Part:
-    """A piece of the wait."""
+    """A contiguous interval of an outage, attributed to one phase."""
 
     phase: str
     start_ms: float
-    """From the beginning of the wait."""
+    """Offset from the start of the outage."""
     stop_ms: float
     text: str
     timer: str = ""
-    """The timer that had to run out; empty when nobody just waited."""
+    """Name of the timer that was being waited for, or "" if there was none."""
 
     @property
     def ms(self) -> float:
-        """Its length."""
+        """The length of the segment."""
         return self.stop_ms - self.start_ms
 
 
 @dataclass(frozen=True)
 class Anatomy:
-    """The wait and its parts."""
+    """A client outage, split into segments by failover phase."""
 
     client: str
     gap_ms: float
     fault_ms: float | None
-    """When the fault came, from the beginning of the wait."""
+    """Time of the fault relative to the start of the outage, or None if unknown."""
     old_leader: int | None
     new_leader: int
     rnd: int | None
     attempts: int
-    """Campaigns, of all nodes."""
+    """Number of campaigns across all nodes."""
     parts: list[Part]
     uncertainty_ms: float
-    """Boundaries between parts of different machines may be off by this much."""
+    """Maximum error of segment boundaries that were measured on different hosts."""
     notes: list[str] = field(default_factory=list)
 
     @property
     def phases_ms(self) -> dict[str, float]:
-        """The length of each of PHASES; 0 for what did not occur."""
+        """The total duration of each of `PHASES`, or 0 for a phase that did not occur."""
         return {phase: self._sum(phase) for phase in PHASES}
 
     @property
     def timers_ms(self) -> dict[str, float]:
-        """How long each timer was waited for."""
+        """The time spent waiting for each timer."""
         found: dict[str, float] = {}
         for part in self.parts:
             if part.timer:
@@ -108,17 +107,17 @@ class Anatomy:
 
     @property
     def timer_share(self) -> float:
-        """What part of the wait is timeouts."""
+        """The fraction of the outage spent waiting for timers."""
         return sum(self.timers_ms.values()) / self.gap_ms if self.gap_ms else 0.0
 
     @property
     def remainder_ms(self) -> float:
-        """What the phases do not explain."""
+        """The time attributed to neither a failover phase nor node downtime."""
         return self.gap_ms - sum(self.phases_ms.values()) - self._sum(DOWN)
 
     @property
     def is_explained(self) -> bool:
-        """Whether the phases make up the wait."""
+        """Whether the unattributed time is within tolerance."""
         return abs(self.remainder_ms) <= max(SUM_SPARE_MS, SUM_SPARE_SHARE * self.gap_ms)
 
     def _sum(self, phase: str) -> float:
@@ -127,29 +126,29 @@ class Anatomy:
 
 @dataclass(frozen=True)
 class _Election:
-    """The change of leader that ended the wait."""
+    """Timestamps of the election that ended an outage."""
 
     winner: int
     rnd: int | None
     lost_ns: int
     lost_at: int
-    """The node that gave the old leader up first."""
+    """The first node to detect the loss of the old leader."""
     noticed_ns: int
-    """When the winner gave it up."""
+    """Time at which the winner detected the loss of the old leader."""
     campaign_ns: int
     phase1_ns: int
     promised_ns: int
     filled_ns: int
     attempts: int
     started_ns: int | None
-    """When the winner was started, if that was after the fault."""
+    """Time at which the winner's process started, or None if it was running before the fault."""
 
 
 def split(facts: Facts) -> Anatomy:
-    """Cut a wait into its parts.
+    """Split a client outage into failover phases.
 
     Raises:
-        NoFailover: leadership did not move.
+        NoFailoverError: The outage ended before the fault, or no leader change was recorded during it.
     """
     wait = facts.wait
     fault_ns = _fault_ns(facts)
@@ -196,20 +195,25 @@ def split(facts: Facts) -> Anatomy:
 
 
 def _without_leader(facts: Facts, fault_ns: int | None) -> Anatomy:
-    """Nobody leads, so nobody is elected: the client finds another replica, and that one recovers what the lost one
-    had left open before it can answer."""
+    """Split an outage in a leaderless cluster.
+
+    There is no election. The client switches to another replica, which must recover the failed replica's conflicting
+    instances before it can reply.
+    """
     wait = facts.wait
     cuts = _Cuts(wait.start_ns, wait.end_ns)
     if fault_ns is not None:
         cuts.until(fault_ns, BEFORE, "an ordinary request is under way")
     address = next((step.address for step in reversed(wait.steps) if step.what in ("welcome", "use")), "")
     serves = facts.addresses.get(address, NOBODY)
-    for event in facts.events:  # was it started during the wait? Then no other could serve either
+    # If the serving replica started during the outage, no other replica was available before that.
+    for event in facts.events:
         if event.event == "started" and event.node == serves and wait.start_ns < event.time_ns < wait.sent_ns:
             cuts.until(event.time_ns, DOWN, f"node {serves} is not running")
     for stop_ns, phase, text, timer in client_phases(wait, facts.addresses):
         cuts.until(min(stop_ns, wait.sent_ns), phase, text, timer)
-    if not wait.steps:  # it is at another replica, whose commands conflict with those that the lost one had begun
+    # The client stayed on a healthy replica, but its command interfered with those of the failed one.
+    if not wait.steps:
         text = "what the request depends on is decided, or recovered from a lost replica, and then it is executed"
         cuts.until(wait.end_ns, FILL, text)
     cuts.until(wait.sent_ns, RECONNECT, "the client turns to another replica")
@@ -230,7 +234,7 @@ def _without_leader(facts: Facts, fault_ns: int | None) -> Anatomy:
 
 
 class _Cuts:
-    """Parts, one behind the other. What would lie before the last cut, or outside of the wait, is left out."""
+    """A builder of contiguous segments, clipped to the bounds of the outage."""
 
     def __init__(self, start_ns: int, end_ns: int) -> None:
         self.parts: list[Part] = []
@@ -238,7 +242,7 @@ class _Cuts:
         self._end_ns = end_ns
 
     def until(self, stop_ns: int, phase: str, text: str, timer: str = "") -> None:
-        """The part that ends at `stop_ns`."""
+        """Add a segment that ends at `stop_ns`, unless that time is already covered."""
         stop_ns = min(stop_ns, self._end_ns)
         if stop_ns <= self._reached_ns:
             return
@@ -252,8 +256,11 @@ class _Cuts:
 
 
 def _fault_ns(facts: Facts) -> int | None:
-    """When the fault struck, as exactly as can be told: not before it was ordered, not after somebody felt it or it was
-    reported done; and within that, when answers stopped."""
+    """Estimate when the fault took effect, or return None if there was no fault.
+
+    The estimate is the time at which replies stopped. It is no earlier than the start of the injection, and no later
+    than the end of the injection or the first connection loss that it caused.
+    """
     fault = facts.fault
     if fault is None:
         return None
@@ -266,7 +273,7 @@ def _fault_ns(facts: Facts) -> int | None:
 
 
 def _old_leader(facts: Facts, begun_ns: int) -> int | None:
-    """Who led when the wait began, by the last word of any node."""
+    """Return the leader most recently reported by any node at or before `start_ns`."""
     told = [event for event in facts.events if event.event == "leader" and event.time_ns <= begun_ns]
     leaders = [event.peer for event in told if event.peer not in (None, NOBODY)]
     return leaders[-1] if leaders else None
@@ -313,12 +320,12 @@ def _election(facts: Facts, begun_ns: int, old: int | None) -> _Election:
 
 
 def _is_lost(event: Event) -> bool:
-    """Whether a node gives the leader up: it says so, or runs for leader."""
+    """Return whether the event shows that a node has lost its leader or started a campaign."""
     return event.event == "campaign" or (event.event == "leader" and event.peer == NOBODY)
 
 
 def _detection(facts: Facts, cuts: _Cuts, begun_ns: int, election: _Election, old: int | None) -> str:
-    """The parts until a node gives the old leader up. Returns the timer that had to run out for it, if any."""
+    """Add the failure detection segments, and return the name of the timer involved, or "" if there was none."""
     who = f"node {old}" if old is not None else "the leader"
     hints = [
         event
@@ -349,7 +356,12 @@ def _detection(facts: Facts, cuts: _Cuts, begun_ns: int, election: _Election, ol
 
 
 def client_phases(wait: Wait, addresses: Mapping[str, int]) -> Iterator[tuple[int, str, str, str]]:
-    """What the client does, one thing after the other: (until when, phase, text, timer). `addresses` name nodes."""
+    """Yield `(end_ns, phase, description, timer)` for each client activity during the outage.
+
+    Args:
+        outage: The outage, including the client's steps.
+        addresses: Node IDs by address, for use in descriptions.
+    """
     if not wait.steps:
         return
     first = wait.steps[0]
@@ -359,7 +371,7 @@ def client_phases(wait: Wait, addresses: Mapping[str, int]) -> Iterator[tuple[in
 
 
 def _while(addresses: Mapping[str, int], step: Step, following: Step) -> tuple[str, str, str]:
-    """What lies between two steps: phase, text, timer."""
+    """Return `(phase, description, timer)` for the interval between two client steps."""
     if step.what == "pause":
         return CLIENT_TIMEOUT, "the client pauses: no node that it asked serves it", "client's pause"
     if step.what == "dial":

@@ -1,4 +1,4 @@
-"""Facts from histories of clients, and from the events of several nodes."""
+"""Extraction of client outages from histories, and merging of node events."""
 
 import json
 from bisect import bisect_right
@@ -10,8 +10,11 @@ from paxos_twisted.checker.failover.model import Event, Step, Wait
 
 
 def merged(*lists: Sequence[Event]) -> tuple[Event, ...]:
-    """The events of several sources in the order of time. The same one from two sources (a log writes microseconds)
-    counts once: the first source that has it wins."""
+    """Merge events from several sources into time order, dropping duplicates.
+
+    Sources differ in timestamp precision, so equal events less than 1 ms apart count as duplicates. The first
+    occurrence is kept.
+    """
     seen: dict[tuple[object, ...], int] = {}
     found: list[Event] = []
     for events in lists:
@@ -25,12 +28,12 @@ def merged(*lists: Sequence[Event]) -> tuple[Event, ...]:
 
 
 class Calls:
-    """The requests of one client in a history: when it waited, and what it did meanwhile."""
+    """A record of one client's replies, the intervals it spent waiting, and its reconnection steps."""
 
     def __init__(self, client: str) -> None:
         self.client = client
         self.answers: list[tuple[int, int]] = []
-        """(time of the answer, time since the call), in the order of the answers."""
+        """`(reply time, latency)` pairs in nanoseconds, in arrival order."""
         self._calls: dict[tuple[int, int], int] = {}
         self._waits: list[Wait] = []
         self._open = 0
@@ -39,7 +42,7 @@ class Calls:
         self._steps: dict[tuple[Any, ...], Step] = {}
 
     def take(self, line: Mapping[str, Any]) -> None:
-        """The next line of this client's history."""
+        """Process the next line of this client's history."""
         time_ns, key = line["time"], (line["client"], line["seq"])
         if line["type"] == "invoke":
             self.invoked(key, time_ns)
@@ -48,7 +51,7 @@ class Calls:
             self.ended(key, time_ns, is_answer=line["type"] == "ok", sent_ns=line.get("sent") or 0, steps=steps)
 
     def invoked(self, key: tuple[int, int], time_ns: int) -> None:
-        """Request `key` (client, seq) was made."""
+        """Record the invocation of the request identified by `key`, a `(client, seq)` pair."""
         if not self._open and not self._is_unserved:
             self._since_ns = time_ns
         self._open += 1
@@ -57,8 +60,18 @@ class Calls:
     def ended(
         self, key: tuple[int, int], time_ns: int, *, is_answer: bool, sent_ns: int, steps: Iterable[Sequence[Any]]
     ) -> int:
-        """It was answered, or given up. `sent_ns`: when the copy left that was answered; 0: the first one was. Returns
-        how long the client had waited for any answer; 0 when this was none."""
+        """Record the completion of a request.
+
+        Args:
+            key: The request's `(client, seq)` pair.
+            time_ns: The completion time.
+            is_ok: Whether the request returned a result.
+            sent_ns: The time at which the successful attempt was sent, or 0 if it was the first attempt.
+            steps: The client's reconnection steps, each as the fields of a `Step`.
+
+        Returns:
+            The time in nanoseconds for which the client had been waiting for any reply, or 0 if the request failed.
+        """
         for step in steps:
             self._steps.setdefault(tuple(step), Step(*step))
         called_ns = self._calls.pop(key, time_ns)
@@ -73,7 +86,7 @@ class Calls:
         return wait.length_ns
 
     def longest_wait(self, from_ns: int, until_ns: int) -> Wait | None:
-        """The longest of those that reach into [from, until)."""
+        """Return the longest outage that overlaps `[from_ns, until_ns)`, or None if there is none."""
         first = bisect_right(self._waits, from_ns, key=lambda wait: wait.end_ns)
         reaching = takewhile(lambda wait: wait.start_ns < until_ns, islice(self._waits, first, None))
         wait = max(reaching, key=lambda wait: wait.length_ns, default=None)
@@ -85,7 +98,7 @@ class Calls:
 
 
 def calls_of_history(lines: Iterable[bytes | str]) -> list[Calls]:
-    """The clients of a history. A line that was cut off at the end of the file is left out."""
+    """Build a timeline for each client process in a history, skipping lines that are not valid JSON."""
     clients: dict[int, Calls] = {}
     for text in lines:
         try:

@@ -1,6 +1,6 @@
-"""The acceptor: joins ballots, pre-accepts, accepts, validates. [EP Fig. 2; EP* Fig. 3; rules 62-69]
+"""The EPaxos acceptor, which handles PreAccept, Accept, Prepare, Validate and Commit.
 
-Whoever sends what a handler returns must first make the instances in `changed` durable.
+The caller must persist the instances in `dirty` before it sends a handler's reply. [EP Fig. 2; EP* Fig. 3; rules 62-69]
 """
 
 import msgspec
@@ -31,16 +31,17 @@ from paxos_twisted.consensus.epaxos.messages import (
 from paxos_twisted.protocol.command import NOOP
 
 Decided = Commit
-"""Who knows the decision answers every other question with it. [rule 64]"""
+"""The reply to any request about an instance that is already committed. [rule 64]"""
 
 
 class Acceptor:
-    """One replica's votes.
+    """One replica's promises and votes.
 
     Args:
-        node: this node, as the sender of what it answers.
-        grid, index: shared with the other parts of the replica.
-        footprints: what commands touch.
+        node: This node's ID, used as the sender of replies.
+        instances: The instance space, shared with the replica's other components.
+        index: The conflict index, which is also shared.
+        footprints: A function that decodes the access sets of commands.
     """
 
     def __init__(self, node: NodeId, grid: Grid, index: ConflictIndex, footprints: Footprints) -> None:
@@ -49,13 +50,13 @@ class Acceptor:
         self.index = index
         self.footprints = footprints
         self.changed: dict[Instance, None] = {}
-        """Instances whose votes are new since the owner last emptied this: a set that keeps its order."""
+        """Ordered set of the instances with unwritten changes. The journal writes and clears it."""
         self.now_ms = 0
         self.open_bytes = 0
-        """Of commands that are known here, and not executed. The owner takes off what is."""
+        """Total size of the known, unexecuted commands. `ExecutionTracker` decrements it."""
 
     def access_of(self, body: bytes, count: int) -> Access | None:
-        """What a batch touches; None when it does not decode, and must not be voted for."""
+        """Return a batch's access set, or None if the batch is malformed and must not be voted for."""
         if body == NOOP:
             return NOTHING
         if count > len(body):
@@ -66,7 +67,7 @@ class Acceptor:
             return None
 
     def know_commands(self, instance: Instance, body: bytes | None, count: int) -> bool:
-        """Take over the commands of an instance, if they were not known. Returns whether its value is known then."""
+        """Store an instance's commands if they are new, and return whether its value is now known."""
         if body is None:
             return bool(instance.body)
         if body == NOOP or instance.body:
@@ -81,7 +82,7 @@ class Acceptor:
     # Phase 1
 
     def start(self, replica: int, slot: int, body: bytes, count: int, access: Access) -> Instance:
-        """The owner's own copy of its PreAccept: handled in the same step as it is sent. [rules 62, 67]"""
+        """Pre-accept a new local instance, in the same step that queues its PreAccept. [rules 62, 67]"""
         instance = self.grid.at(replica, slot, self.now_ms)
         assert instance.status == NONE
         assert instance.bal == 0
@@ -94,7 +95,7 @@ class Acceptor:
         return instance
 
     def handle_pre_accept(self, m: PreAccept) -> PreAcceptReply | Preempted | Decided | None:
-        """Keep the instance, with what is known here besides. The first answer is final."""
+        """Pre-accept an instance, adding locally known dependencies. A duplicate gets the same reply."""
         instance = self.grid.at(m.replica, m.slot, self.now_ms)
         if instance.status >= COMMITTED:
             return self.decision(instance)
@@ -116,7 +117,7 @@ class Acceptor:
     # Phase 2
 
     def handle_accept(self, m: Accept) -> AcceptReply | Preempted | Decided | None:
-        """Vote, unless a higher ballot was joined."""
+        """Vote for the value unless a higher ballot has been joined."""
         instance = self.grid.at(m.replica, m.slot, self.now_ms)
         if instance.status >= COMMITTED:
             return self.decision(instance)
@@ -138,7 +139,7 @@ class Acceptor:
     # Recovery
 
     def handle_prepare(self, m: Prepare) -> PrepareReply | Preempted | Decided | None:
-        """Join a higher ballot, and tell everything."""
+        """Join the ballot, unless it is stale, and report the instance's state."""
         instance = self.grid.at(m.replica, m.slot, self.now_ms)
         if instance.status >= COMMITTED:
             return self.decision(instance)
@@ -167,13 +168,13 @@ class Acceptor:
         )
 
     def handle_validate(self, m: Validate) -> ValidateReply | Preempted | Decided | None:
-        """Keep the value as what the owner began with, and report what speaks against it."""
+        """Record the value as the instance's initial attributes and report the conflicts that could invalidate it."""
         instance = self.grid.at(m.replica, m.slot, self.now_ms)
         if instance.status >= COMMITTED:
             return self.decision(instance)
         if m.ballot != instance.bal:
             if m.ballot > instance.bal:
-                return None  # we have not joined it: our answer would be worth nothing
+                return None  # A reply is only valid for a ballot that this replica has joined.
             return Preempted(self.node, m.replica, m.slot, m.ballot, instance.bal)
         if instance.is_deciding or not self.know_commands(instance, m.body, m.count):
             return None
@@ -186,8 +187,12 @@ class Acceptor:
         return ValidateReply(self.node, m.replica, m.slot, m.ballot, conflicts)
 
     def conflicts(self, instance: Instance, deps: Deps) -> tuple[Conflict, ...] | None:
-        """Every other interfering instance outside `deps` that is committed without this one in its dependencies, or
-        not committed and begun without it. None: it cannot be told."""
+        """Find the instances that could invalidate a fast-path commit of `instance` with `deps`.
+
+        Returns:
+            Every interfering instance outside `deps` whose committed dependencies (or initial ones, if it is
+            uncommitted) omit `instance`. None if the index has evicted the entries needed to determine this.
+        """
         if any(have < blind for have, blind in zip(deps, self.index.blind, strict=True)):
             return None
         found: list[Conflict] = []
@@ -196,14 +201,14 @@ class Acceptor:
         for replica, column in enumerate(self.grid.columns):
             last = deps[replica]
             if last < self.index.floor[replica]:
-                # Nothing is known any more of single instances down there; see `conflicts`: this one is not executed
-                # here, so it has not taken the fast path, and may be given up.
+                # The index has no entries below the floor. This instance is not executed locally, so it cannot have
+                # taken the fast path and may become a no-op. See the `conflicts` module for the argument.
                 found.append(Conflict(replica, self.index.floor[replica], True))
                 continue
             if replica == instance.replica:
-                continue  # the owner knows all its earlier instances, and its later ones depend on this one
+                continue  # A command leader always orders its own interfering instances.
             if executed[replica] > last:
-                # What is executed here does not depend on `instance`, which is not.
+                # An executed instance cannot depend on `instance`, which is unexecuted.
                 found.append(Conflict(replica, executed[replica], True))
             for slot in range(max(last, column.executed) + 1, newest[replica] + 1):
                 other = column.cells.get(slot)
@@ -222,14 +227,16 @@ class Acceptor:
             other.status == ACCEPTED and not other.is_noop and not covers(other.deps, instance.replica, instance.slot)
         )
 
-    # Decisions
+    # Commits
 
     def handle_commit(self, m: Commit) -> Instance | None:
-        """Take over a decision, in whatever ballot it was made. Returns the instance if that is news, and its commands
-        are known. [rule 65]
+        """Learn a commit, regardless of its ballot. [rule 65]
+
+        Returns:
+            The instance if it is newly committed, or None if it was already committed or its commands are unknown.
 
         Raises:
-            Contradiction: another value was committed before.
+            ConflictingCommitError: A different value was committed earlier.
         """
         instance = self.grid.at(m.replica, m.slot, self.now_ms)
         is_noop = m.body == NOOP
@@ -243,7 +250,7 @@ class Acceptor:
         return instance
 
     def commit(self, instance: Instance, deps: Deps, seq: int, is_noop: bool) -> None:
-        """The instance is decided."""
+        """Mark an instance as committed with the given attributes."""
         assert instance.status < COMMITTED
         instance.deps, instance.seq, instance.is_noop = deps, seq, is_noop
         instance.status = COMMITTED
@@ -256,7 +263,7 @@ class Acceptor:
         self.changed.pop(instance, None)
 
     def decision(self, instance: Instance) -> Commit:
-        """What to say of a decided instance."""
+        """Build the Commit message for a committed instance."""
         body, count = instance.value
         return Commit(self.node, instance.replica, instance.slot, instance.deps, instance.seq, body, count)
 
@@ -272,4 +279,4 @@ class Acceptor:
 
 
 class Contradiction(AssertionError):
-    """Two values were committed for one instance: some replica is wrong, and nobody may go on. Invariant EA."""
+    """Two different values were committed for one instance. Agreement is violated, so the node must stop."""

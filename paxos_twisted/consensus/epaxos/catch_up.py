@@ -1,10 +1,11 @@
-"""How a replica that lags gets the decisions that it has missed: it asks one other at a time, and for more as soon as
-the answer has come. [rule 76]
+"""Catch-up for a lagging EPaxos replica, which fetches missed commits from one peer at a time.
 
-    missed ──> Ask, to one who has executed them ──> Commits ──> the answer is complete, and on disk here ──> Ask …
-                    └──> silence: another one is asked, after a while that grows
+The next request is sent as soon as the previous reply is durable. [rule 76] ::
 
-An answer is cut at `Limits.catch_up_bytes`. Nothing marks its end: whoever asked counts as the one who answers does.
+    missed ──> FetchCommits ──> Commits ──> reply complete and durable ──> FetchCommits ...
+                    └──> timeout: back off and try another peer
+
+A reply is limited to `Limits.catch_up_bytes`. It has no end marker, so both sides count its size in the same way.
 """
 
 from paxos_twisted.common.limits import EPAXOS_ASK_RANGES_MAX
@@ -14,17 +15,17 @@ from paxos_twisted.consensus.epaxos.instance import InstanceId
 from paxos_twisted.consensus.epaxos.messages import Commit
 
 PATIENCE_GROWTH_MAX = 8
-"""The wait for an answer grows up to this many times the patience."""
+"""Maximum retry backoff, as a multiple of the base timeout."""
 
 STRIDE = 16
-"""So many slots of one column are asked for, then as many of the next: what has come can run, and does not pile up."""
+"""Slots requested from each instance log in turn. Interleaving lets commits execute as they arrive."""
 
 Ranges = list[tuple[int, Slot, Slot]]
-"""(replica, start, stop), as in `Ask`."""
+"""Tuples of `(replica, start, stop)`, as in `FetchCommits`."""
 
 
 class Answer:
-    """How long an answer is by now."""
+    """Running size of a catch-up reply, measured against its limit."""
 
     __slots__ = ("bytes_max", "size")
 
@@ -33,42 +34,47 @@ class Answer:
         self.size = 0
 
     def add(self, commit: Commit) -> None:
-        """One more decision."""
+        """Count a commit's body and a fixed overhead."""
         self.size += len(commit.body or b"") + 64
 
     @property
     def is_full(self) -> bool:
-        """Nothing more is put into it."""
+        """Whether the reply has exceeded its size limit."""
         return self.size > self.bytes_max
 
 
 class CatchUp:
-    """The question that is under way.
+    """Tracker for the single in-flight catch-up request.
 
     Args:
-        gossip: knows who has executed what.
-        patience_ms: silence of this length means that no answer comes.
-        bytes_max: of one answer.
+        gossip: The peers' execution progress.
+        timeout_ms: The base time without a reply after which a request is retried.
+        bytes_max: The size limit of one reply.
     """
 
     def __init__(self, gossip: Gossip, patience_ms: int, bytes_max: int) -> None:
         self.is_going = False
-        """An answer has come, and may not have been all: what others have executed is missed here, not on its way."""
+        """Whether catch-up is in progress, so that instances executed by peers are fetched without a grace period."""
         self._gossip = gossip
         self._patience_ms = self._wait_ms = patience_ms
         self._wait_max_ms = PATIENCE_GROWTH_MAX * patience_ms
         self._node: NodeId = NO_NODE
-        self._wanted: set[InstanceId] = set()  # asked of that node, and not answered
+        self._wanted: set[InstanceId] = set()
         self._answer = Answer(bytes_max)
         self._asked_ms = self._heard_ms = 0
 
     def next_question(
         self, missed: list[InstanceId], now_ms: int, connected: frozenset[NodeId]
     ) -> tuple[NodeId, Ranges] | None:
-        """Whom to ask now, and for what. None: nothing is missed, or the answer to the last question is still coming.
+        """Select a peer and the instances to request from it.
 
         Args:
-            missed: instances that some connected replica has executed.
+            missed: Locally uncommitted instances that a connected peer has executed.
+            now_ms: The engine time.
+            connected: The unsuspected peers.
+
+        Returns:
+            The peer and ranges, or None if nothing is missing or a reply is still expected.
         """
         if not missed:
             self.is_going = False
@@ -93,22 +99,22 @@ class CatchUp:
         return node, ranges
 
     def on_forgotten(self, node: NodeId) -> None:
-        """`node` cannot tell all that it was asked for: ask somebody else for what is missed."""
+        """Cancel the request to `node`, which has compacted some of the instances."""
         if node == self._node:
             self._wanted.clear()
 
     def is_awaited(self, commit: Commit) -> bool:
-        """Whether this belongs to the answer."""
+        """Return whether `commit` is part of the expected reply."""
         return commit.sender == self._node and (commit.replica, commit.slot) in self._wanted and commit.body is not None
 
     def on_answer(self, commit: Commit, now_ms: int) -> bool:
-        """An awaited decision was taken over. Returns whether the answer is complete."""
+        """Record an awaited commit and return whether the reply is complete."""
         self._wanted.discard((commit.replica, commit.slot))
         self._answer.add(commit)
         self._heard_ms = now_ms
         if self._wanted and not self._answer.is_full:
             return False
-        # Over a slow line an answer takes longer than the patience: asking again would only send it twice.
+        # Adapt the timeout to slow links, where an early retry would only duplicate the reply.
         self._wait_ms = min(max(2 * (now_ms - self._asked_ms), self._patience_ms), self._wait_max_ms)
         self._wanted.clear()
         self.is_going = True
@@ -116,7 +122,7 @@ class CatchUp:
 
 
 def add_to(ranges: Ranges, instance: InstanceId) -> bool:
-    """Ask for this instance, too. Returns False when there are too many ranges."""
+    """Append an instance to `ranges`. Return False if that would exceed the limit on ranges."""
     replica, slot = instance
     if ranges and ranges[-1][0] == replica and ranges[-1][2] == slot:
         ranges[-1] = (replica, ranges[-1][1], slot + 1)

@@ -1,4 +1,4 @@
-"""The command leader: this replica's own instances, from the commands to the decision."""
+"""The command leader role, which drives this replica's instances from proposal to commit."""
 
 from typing import TYPE_CHECKING
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class Owner:
-    """The part of one replica that drives its own instances."""
+    """The component that proposes and commits a replica's own instances."""
 
     def __init__(self, replica: "EPaxos", footprints: Footprints, unread: int) -> None:
         self.replica = replica
@@ -35,31 +35,31 @@ class Owner:
             is_thrifty=replica.settings.thrifty,
         )
         self.proposals: dict[Slot, Proposal] = {}
-        """Instances that are driven, by slot."""
-        # Never used before, also across restarts. Each record that is lost may have begun one more. [rule 59]
+        """Active proposals by slot."""
+        # Slots are never reused, even across restarts. Each lost record may have used one. [rule 59]
         self.next: Slot = replica.grid.columns[replica.me].top + 1 + unread
         self.begun: dict[Slot, tuple[int, bytes, Access]] = {}
-        """Instances of this incarnation that are not executed."""
+        """The `(count, body, access)` of each unexecuted instance started in this incarnation."""
         self._begun_commands = 0
 
     @property
     def waiting(self) -> int:
-        """Commands queued, or begun and not executed."""
+        """The number of commands that are queued or in flight."""
         return self.intake.waiting + self._begun_commands
 
     def begin_above(self, slot: Slot) -> None:
-        """Others have heard of our instances up to `slot`."""
+        """Ensure that new instances use slots after `slot`, which a peer has already seen."""
         self.next = max(self.next, slot + 1)
 
     def pump(self) -> None:
-        """Begin what there is room for."""
+        """Start instances for as many queued commands as the limits allow."""
         if not self.intake.waiting or not self.replica.is_serving:
             return
         while (taken := self.intake.take()) is not None:
             self._begin(*taken)
 
     def _begin(self, batch: Batch, access: Access) -> None:
-        # Others may have heard of slots that we do not remember: begun before a crash, and not durable. [rule 59]
+        # Peers may know of slots that this replica started before a crash and has no record of. [rule 59]
         replica = self.replica
         slot = max(self.next, replica.grid.columns[self.me].top + 1)
         self.next = slot + 1
@@ -81,39 +81,39 @@ class Owner:
             self.replica.node, self.me, instance.slot, deps, instance.init_seq, instance.body, instance.count
         )
 
-    # Answers
+    # Replies
 
     def _on_own_vote(self, proposal: Proposal) -> None:
         proposal.on_own_durable(self.replica.now_ms)
         self._advance(proposal)
 
     def on_pre_accept_reply(self, reply: PreAcceptReply) -> None:
-        """Somebody keeps an instance."""
+        """Count a peer's pre-accept vote."""
         proposal = self.proposals.get(reply.slot) if reply.replica == self.me else None
         if proposal is not None:
             proposal.on_pre_accept_reply(reply.sender, reply.deps, reply.seq)
             self._advance(proposal)
 
     def on_accept_reply(self, reply: AcceptReply) -> None:
-        """Somebody has voted in ballot 0, which is the owner's."""
+        """Count a peer's accept vote in ballot 0."""
         proposal = self.proposals.get(reply.slot) if reply.replica == self.me else None
         if proposal is not None:
             proposal.on_accept_reply(reply.sender)
             self._advance(proposal)
 
     def _advance(self, proposal: Proposal) -> None:
-        """Go on with an own instance as far as the answers allow."""
+        """Advance a proposal as far as its replies allow."""
         instance = proposal.instance
         if self.proposals.get(instance.slot) is not proposal or instance.is_deciding:
             return
         if instance.bal != 0:
-            del self.proposals[instance.slot]  # somebody recovers it: ballot 0 is over
+            del self.proposals[instance.slot]  # A recovery has preempted ballot 0.
             return
         match proposal.next_step(self.replica.now_ms):
             case Step.COMMIT_FAST:
-                # The decision must be on our disk before anybody hears of it. 1. We commit, execute and answer. 2. We
-                # crash. 3. We come back, and somebody who recovers the instance hears from us, its owner, that it is
-                # not committed. 4. It becomes a no-op. [rule 69 c]
+                # A fast-path commit must be durable before it is announced. Otherwise, this replica could acknowledge
+                # the commands, crash, and then report the instance as uncommitted to a recovery, which would replace it
+                # with a no-op. [rule 69 c]
                 instance.is_deciding = True
                 self.replica.journal.write(instance, COMMITTED)
                 self.voice.when_durable(self._commit_fast, proposal)
@@ -127,7 +127,7 @@ class Owner:
 
     def _commit_fast(self, proposal: Proposal) -> None:
         if proposal.instance.status >= COMMITTED:
-            return  # somebody has recovered it meanwhile, with the same outcome
+            return  # A recovery has already committed the same value.
         self.replica.counters["fast"] += 1
         self._commit(proposal, is_written=True)
 
@@ -138,7 +138,7 @@ class Owner:
         self.replica.on_decided(instance, is_written=is_written)
 
     def _tell(self, proposal: Proposal) -> None:
-        """Tell everybody; those who have pre-accepted the instance know its commands."""
+        """Send the Commit to all peers, omitting the commands for those that pre-accepted them."""
         whole, others = self.acceptor.decision(proposal.instance), self.replica.others
         short = msgspec.structs.replace(whole, body=None)
         knowing = tuple(node for node in others if proposal.has_answered(node))
@@ -146,7 +146,7 @@ class Owner:
         self.voice.send(knowing, short)
 
     def _go_slow(self, proposal: Proposal) -> None:
-        """The fast path is out of reach: let a majority accept the union of what was answered. [rule 64]"""
+        """Send an Accept with the union of the reported dependencies. [rule 64]"""
         replica, instance = self.replica, proposal.instance
         deps, seq = proposal.union()
         asked = self.choice.for_accept(replica.now_ms)
@@ -169,10 +169,10 @@ class Owner:
             msgspec.structs.replace(short, body=instance.body),
         )
 
-    # Silence
+    # Timeouts
 
     def press_on(self) -> None:
-        """Repeat what was not answered in time, and to all: a chosen replica may be down. [rule 68]"""
+        """Retransmit timed-out requests to all peers, because a selected peer may be down. [rule 68]"""
         now_ms = self.replica.now_ms
         for proposal in [one for one in self.proposals.values() if one.is_own_durable and now_ms >= one.deadline_ms]:
             for node in proposal.silent():
@@ -182,14 +182,14 @@ class Owner:
                 self._ask_all(proposal)
 
     def on_lost(self, node: NodeId) -> None:
-        """The connection is gone: what was sent to `node`, or its answer, is likely to be lost."""
+        """Retransmit the requests that were waiting for `node`, whose connection was lost."""
         for proposal in list(self.proposals.values()):
             if node in proposal.silent():
                 self._ask_all(proposal)
-                self._advance(proposal)  # or all who are left have answered
+                self._advance(proposal)  # The remaining peers may all have replied already.
 
     def _ask_all(self, proposal: Proposal) -> None:
-        """Somebody who was asked does not answer: ask everybody who has not."""
+        """Send the current request to every peer that has not replied to it."""
         replica = self.replica
         if proposal.instance.is_deciding:
             return
@@ -202,10 +202,10 @@ class Owner:
         else:
             self.voice.send_after(others, self._pre_accept(proposal.instance))
 
-    # The end
+    # Completion
 
     def propose_again(self, instance: Instance) -> None:
-        """Our instance has become a no-op: its commands go into a new one, with the same client and seq. [rule 71]"""
+        """Requeue the commands of a local instance that was recovered as a no-op. [rule 71]"""
         was_begun = self.free(instance.slot)
         if instance.body and instance.body[:2] != BARRIER_HEAD and was_begun:
             self.replica.counters["proposed_again"] += 1
@@ -213,8 +213,7 @@ class Owner:
             self.pump()
 
     def free(self, slot: Slot) -> bool:
-        """The own instance is executed, or a no-op: there is room for others. Returns whether it was begun in this
-        incarnation."""
+        """Release the capacity of an executed or no-op instance, and return whether it was in flight."""
         begun = self.begun.pop(slot, None)
         if begun is None:
             return False
@@ -224,13 +223,13 @@ class Owner:
         return True
 
     def hand_back(self, reason: str) -> None:
-        """Clients go elsewhere: tell them what became of their commands. Those that were begun go on."""
+        """Return all pending commands so that clients can retry elsewhere. In-flight instances continue."""
         returned = self.voice.out.returned
         returned.extend(Returned(batch, False, reason) for batch in self.intake.return_all())
         returned.extend(Returned(Batch(body, count), True, reason) for count, body, _ in self.begun.values())
 
     def check_invariants(self) -> None:
-        """What must hold between any two inputs."""
+        """Assert that the slot counter, proposals and command count are consistent."""
         assert self.next > max(self.proposals, default=-1)
         assert all(proposal.instance.status < COMMITTED for proposal in self.proposals.values())
         assert self._begun_commands == sum(count for count, _, _ in self.begun.values())

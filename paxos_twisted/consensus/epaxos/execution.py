@@ -1,9 +1,8 @@
-"""In which order committed instances run: strongly connected components of the dependency graph, dependencies first.
-[EP 4.3.2; rules 72, 73]
+"""Execution order: the strongly connected components of the dependency graph, dependencies first.
 
-Inside a component the order is (seq, replica, slot): seq alone has ties. Everything is iterative, because chains of
-dependencies grow longer than Python's stack; and incremental, because a log is never scanned: an instance that waits
-stands behind the one uncommitted instance that it was found to wait for, and is looked at again when that one commits.
+Within a component, instances are ordered by `(seq, replica, slot)`, because `seq` alone has ties. The search is
+iterative, because dependency chains can exceed Python's recursion limit. It is also incremental: a blocked instance is
+revisited only when the instance that blocks it commits. [EP 4.3.2; rules 72, 73]
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping
@@ -15,26 +14,22 @@ from paxos_twisted.consensus.epaxos.messages import COMMITTED, EXECUTED
 
 
 class Executor:
-    """Runs what can be run.
-
-    Args:
-        grid: the instances.
-    """
+    """Incremental scheduler that orders committed instances for execution."""
 
     def __init__(self, grid: Grid) -> None:
         self.grid = grid
         self.waiting: dict[InstanceId, list[Instance]] = {}
-        """Uncommitted instance -> committed ones that (indirectly) depend on it."""
+        """For each uncommitted instance, the committed instances that it blocks, directly or transitively."""
         self.since: dict[InstanceId, int] = {}
-        """Since when (engine time) somebody waits for an uncommitted instance."""
+        """The engine time at which each uncommitted instance began to block execution."""
         self.committed_waiting = 0
-        """Committed instances that are not executed."""
+        """The number of committed instances that are not yet executed."""
         self.sizes: list[int] = []
-        """Sizes of the components that were run since somebody emptied this list."""
+        """Sizes of the components executed since the caller last cleared this list."""
         self._ready: list[Instance] = []
 
     def on_committed(self, instance: Instance) -> None:
-        """An instance was committed: it, and whoever waited for it, may run."""
+        """Schedule a newly committed instance and the instances that it was blocking."""
         self.committed_waiting += 1
         self._ready.append(instance)
         self._wake(instance.id)
@@ -47,7 +42,7 @@ class Executor:
                 self._ready.append(waiter)
 
     def forget_all(self) -> None:
-        """A snapshot has replaced the state: whoever waits is looked at again."""
+        """Reschedule all committed instances after a snapshot is installed."""
         for blocker in list(self.waiting):
             self._wake(blocker)
         self.since.clear()
@@ -55,11 +50,10 @@ class Executor:
         self.committed_waiting = len(self._ready)
 
     def run(self, now_ms: int) -> list[Instance]:
-        """Return what runs now, in order, marked as executed."""
+        """Mark all executable instances as executed and return them in order."""
         done: list[Instance] = []
         ready, self._ready = self._ready, []
-        # Of several that are independent: the smallest (seq, replica, slot) first, the same on every replica as far as
-        # it sees them together. [rule 73]
+        # Sort so that replicas order independent instances alike whenever they see them together. [rule 73]
         ready.sort(key=_order)
         for root in ready:
             if root.status == COMMITTED and root.blocked_on is None:
@@ -67,8 +61,10 @@ class Executor:
         return done
 
     def _explore(self, root: Instance, done: list[Instance], now_ms: int) -> None:
-        """Tarjan's algorithm from `root`. A component is run as soon as it is found: all it depends on has run. When an
-        uncommitted instance comes in sight, everything still on the stack depends on it."""
+        """Run Tarjan's algorithm from `root`, executing each component as soon as it is complete.
+
+        The search stops at an uncommitted instance, which blocks everything that is still on the stack.
+        """
         index: dict[InstanceId, int] = {root.id: 0}
         low: dict[InstanceId, int] = {root.id: 0}
         stack: list[Instance] = [root]
@@ -103,7 +99,7 @@ class Executor:
                     self._run_component(_pop_component(stack, on_stack, instance), done)
 
     def _open_deps(self, instance: Instance) -> Iterator[InstanceId]:
-        """The unexecuted instances among its dependencies, lowest slots first: what blocks is found soonest there."""
+        """Yield an instance's unexecuted dependencies, lowest slots first, since they are the likeliest blockers."""
         for replica, last in enumerate(instance.deps):
             column = self.grid.columns[replica]
             slot = column.executed + 1
@@ -144,27 +140,26 @@ def _order(instance: Instance) -> tuple[int, int, Slot]:
     return instance.seq, instance.replica, instance.slot
 
 
-# The same as a function of plain values
+# Stateless version of the algorithm
 
 
 def execution_order(
     n: int, instances: Mapping[InstanceId, tuple[int, Any]], *, executed: Collection[InstanceId] = ()
 ) -> list[InstanceId]:
-    """Return the instances that can be run, in the order in which a replica runs them.
+    """Return the executable instances in the order in which a replica executes them.
+
+    An instance is executable when all of its transitive dependencies are committed. Dependencies come first. Ties, both
+    within a strongly connected component and between independent ones, are broken by `(seq, replica, slot)`.
 
     Args:
-        n: number of replicas; columns are 0 … n - 1, slots count from 0.
-        instances: committed instances: (replica, slot) -> (seq, deps). `deps` is either a vector of `n` numbers, where
-            deps[q] = i stands for all instances (q, 0) … (q, i) and -1 for none; or a set, list or other collection of
-            (replica, slot) pairs, which stand for themselves alone.
-        executed: instances that have run already; they are not returned, and nobody waits for them.
-
-    An instance runs when everything that it depends on, directly or not, is committed (or executed). What depends on an
-    instance that is not known stays out. Of a strongly connected component the lowest (seq, replica, slot) runs first;
-    of independent ones, those of the lowest (seq, replica, slot) first as far as dependencies allow.
+        n: The number of replicas. Replicas and slots are numbered from 0.
+        instances: The committed instances, as a mapping from `(replica, slot)` to `(seq, deps)`. `deps` is either a
+            collection of `(replica, slot)` pairs or a vector of `n` slots. In a vector, `deps[q] = i` means instances
+            `(q, 0)` through `(q, i)`, and -1 means none.
+        executed: Instances that are already executed. They satisfy dependencies and are not returned.
 
     Raises:
-        ValueError: a dependency names a replica that does not exist, or a vector has not `n` numbers.
+        ValueError: A dependency is out of range, or a vector's length is not `n`.
     """
     past = set(executed)
     edges = {here: _explicit(n, here, deps) - past for here, (_, deps) in instances.items() if here not in past}
@@ -187,7 +182,7 @@ def execution_order(
 
 
 def _explicit(n: int, here: InstanceId, deps: Any) -> set[InstanceId]:
-    """A dependency vector or collection as a set of instances, without the instance itself."""
+    """Convert `deps` to a set of instance IDs that excludes the instance itself."""
     given = list(deps)
     if all(isinstance(dep, int) for dep in given) and (given or n == 0):
         if len(given) != n:
@@ -202,7 +197,7 @@ def _explicit(n: int, here: InstanceId, deps: Any) -> set[InstanceId]:
 
 
 def _closed(edges: Mapping[InstanceId, set[InstanceId]]) -> set[InstanceId]:
-    """The instances all of whose direct and indirect dependencies are known."""
+    """Return the instances whose transitive dependencies are all present."""
     users: dict[InstanceId, list[InstanceId]] = {}
     for here, deps in edges.items():
         for there in deps:

@@ -1,4 +1,4 @@
-"""What is in the replicated state: instances that were given out here, or that a snapshot has brought."""
+"""Tracking of the instances in the replicated state, whether executed locally or installed from a snapshot."""
 
 from hashlib import sha256
 from typing import TYPE_CHECKING
@@ -15,31 +15,31 @@ if TYPE_CHECKING:
     from paxos_twisted.consensus.epaxos.replica import EPaxos
 
 SAMPLES_MAX = 10_000
-"""Samples kept for metrics between two scrapes."""
+"""Maximum number of metric samples buffered between scrapes."""
 
 
 class Applied:
-    """The part of one replica that gives commands out."""
+    """The component that delivers executable commands to the driver."""
 
     def __init__(self, replica: "EPaxos") -> None:
         self.replica = replica
         self.component_sizes: list[int] = []
-        """Sizes of the components executed since somebody emptied this list."""
+        """Sizes of the components executed since the last scrape."""
         self.execution_lags_ms: list[int] = []
-        """Times from commit to execution, since somebody emptied this list; own instances only."""
+        """Commit-to-execution latencies of local instances since the last scrape."""
         self._coverage = ""
 
     def coverage(self) -> str:
-        """Names the set of commands that are in the state."""
+        """Return a hash of the set of executed instances."""
         if not self._coverage:
             self._coverage = sha256(msgspec.msgpack.encode(executed_of(self.replica.grid))).hexdigest()[:32]
         return self._coverage
 
     def run(self) -> None:
-        """Execute what can be executed, and give it out."""
+        """Append the commands of all executable instances to the output."""
         replica = self.replica
         if replica.missing.gone:
-            return  # a snapshot is needed, and must cover what is executed here: so nothing more until it has come
+            return  # Pause until the snapshot arrives, because it must cover everything executed locally.
         executor, journal = replica.executor, replica.journal
         executed = executor.run(replica.now_ms)
         if not executed:
@@ -63,7 +63,7 @@ class Applied:
         executor.sizes.clear()
 
     def take_over(self, executed: Executed) -> None:
-        """A snapshot has brought these."""
+        """Mark the instances covered by an installed snapshot as executed."""
         replica = self.replica
         self._coverage = ""
         for number, column in enumerate(replica.grid.columns):
@@ -75,12 +75,13 @@ class Applied:
                 column.above.discard(column.executed)
             for slot in [slot for slot in column.cells if column.is_executed(slot)]:
                 self._stop_driving(column.cells.pop(slot))
-        replica.missing.gone.clear()  # what is still missed the sender of the snapshot can tell, or it will say so
+        # The snapshot's sender can supply any remaining gaps, or will report them as compacted.
+        replica.missing.gone.clear()
         replica.journal.on_taken_over()
         replica.executor.forget_all()
 
     def _stop_driving(self, instance: Instance) -> None:
-        """Whoever asked for it is answered when he asks again."""
+        """Stop tracking an instance that a snapshot covers. Its clients get their replies when they retry."""
         replica = self.replica
         if instance.status < EXECUTED:
             instance.status = EXECUTED

@@ -1,4 +1,4 @@
-"""What a replica lacks: it asks for it, or recovers it; and what all others have forgotten, a snapshot must bring."""
+"""Repair of gaps in the instance space by fetching commits, recovering instances or requesting a snapshot."""
 
 from typing import TYPE_CHECKING
 
@@ -13,11 +13,11 @@ if TYPE_CHECKING:
     from paxos_twisted.consensus.epaxos.replica import EPaxos
 
 FROZEN_ASK_MS = 500
-"""A replica that needs a snapshot asks for it so often."""
+"""Interval between requests from a replica that needs a snapshot."""
 
 
 class Missing:
-    """The part of one replica that catches up."""
+    """The component that obtains the commits that a replica is missing."""
 
     def __init__(self, replica: "EPaxos") -> None:
         self.replica = replica
@@ -25,23 +25,25 @@ class Missing:
         self.gossip = replica.gossip
         self.watch = replica.watch
         self.gone: dict[InstanceId, None] = {}
-        """Others have executed and forgotten these. While there are any, nothing is executed here: the snapshot must
-        cover all we have."""
+        """Missing instances that the peers have compacted.
+
+        Execution pauses while there are any, because the snapshot must cover everything executed locally.
+        """
         self._look_ms = 0
         self._frozen_ask_ms = 0
 
     def look_soon(self) -> None:
-        """The next tick looks for what is overdue."""
+        """Scan for overdue instances on the next tick."""
         self._look_ms = self.replica.now_ms
 
     def on_tick(self) -> None:
-        """Look again, if it is time."""
+        """Scan for overdue instances if a scan is due."""
         if self.replica.now_ms >= self._look_ms or self.watch.is_urgent:
             self._look_ms = self.replica.now_ms + self.replica.settings.catch_up_ms
             self._look()
 
     def _look(self) -> None:
-        """Ask for, or recover, what is overdue. Hold back own commands while something waits for too long."""
+        """Fetch or recover overdue instances, and throttle proposals while execution is stalled."""
         replica, now_ms = self.replica, self.replica.now_ms
         connected = replica.failure_detector.connected() - {replica.node}
         todo = self.watch.look(now_ms, connected, self._is_driven)
@@ -66,22 +68,24 @@ class Missing:
         return instance[1] in replica.owner.proposals or (own is not None and own.is_deciding)
 
     def on_answer(self, commit: Commit) -> None:
-        """One of the decisions that were asked for."""
-        # Whoever answers has heard us, and works. Its heartbeats may be late: they stand behind megabytes.
+        """Handle a commit that is part of a catch-up reply."""
+        # Count the reply as a heartbeat, since real heartbeats may be queued behind megabytes of commits.
         self.replica.on_sign_of_life(commit.sender)
         if self.watch.catch_up.on_answer(commit, self.replica.now_ms):
-            # The next question waits for the disk here: asking faster than it writes would fill the queue before it.
+            # Wait for the local disk before fetching more, so that the write queue stays bounded.
             self.replica.journal.write_decisions()
             self.voice.when_durable(self._ask_for_more, commit.sender)
 
     def _ask_for_more(self, _: NodeId) -> None:
-        """An answer is complete. Not while a snapshot is needed: that will have most of the rest."""
+        """Fetch more commits, unless the disk is full or a pending snapshot will supply most of them."""
         if self.replica.disk is not DiskState.FULL and not self.gone:
             self._look()
 
     def has_enough(self, message: PreAccept | Commit) -> bool:
-        """Whether so much waits here that new commands are not taken in, as if the message had been lost. A replica
-        that lags first asks for what it lacks; and what others wait for here is always taken."""
+        """Return whether to drop a message with new commands because the execution backlog is too large.
+
+        Requested commits and instances that block execution are exempt, unless the replica is waiting for a snapshot.
+        """
         replica = self.replica
         if replica.acceptor.open_bytes <= (replica.n + 1) * replica.limits.window_bytes or not message.body:
             return False
@@ -95,21 +99,20 @@ class Missing:
         return not is_awaited and here not in replica.executor.since
 
     def on_collected(self, collected: Collected) -> None:
-        """Somebody has executed and forgotten this instance. Another one may still tell it; else only a snapshot can
-        bring it."""
+        """Handle a peer's report of a compacted instance by trying another peer or requesting a snapshot."""
         replica, here = self.replica, (collected.replica, collected.slot)
         self.gossip.on_forgotten(collected.sender, *here)
         if replica.grid.is_committed(*here):
             return
         other = self.gossip.who_has(*here, replica.failure_detector.connected() - {replica.node})
         if not self.gone and other is not None and self.gossip.can_tell(other, *here):
-            if collected.replica == replica.me:  # or we would go on asking those who have forgotten it for their votes
+            if collected.replica == replica.me:  # Stop requesting votes from peers that have compacted it.
                 replica.owner.proposals.pop(collected.slot, None)
             self.watch.catch_up.on_forgotten(collected.sender)
             self.look_soon()
             return
         if not self.gone:
-            self._look_ms = self._frozen_ask_ms = replica.now_ms  # ask for it at once
+            self._look_ms = self._frozen_ask_ms = replica.now_ms  # Request the snapshot immediately.
         self.gone[here] = None
         replica.fall_behind()
 

@@ -1,5 +1,7 @@
-"""What the replicas tell each other in heartbeats, and what follows for the conflict index.
-[rule 76; `paxos_twisted.consensus.epaxos.conflicts` has the argument]"""
+"""Progress vectors exchanged in heartbeats, which drive garbage collection of the conflict index.
+
+See `paxos_twisted.consensus.epaxos.conflicts` for the safety argument. [rule 76]
+"""
 
 from collections.abc import Mapping, Sequence
 
@@ -10,11 +12,12 @@ from paxos_twisted.consensus.epaxos.messages import Deps, Heartbeat
 
 
 class Gossip:
-    """The newest vectors of all replicas.
+    """The latest progress vectors of all replicas.
 
     Args:
-        others: all other nodes.
-        grid, index: those of this replica.
+        peers: The IDs of the other members.
+        instances: This replica's instance space.
+        index: This replica's conflict index.
     """
 
     def __init__(self, others: Sequence[NodeId], grid: Grid, index: ConflictIndex) -> None:
@@ -22,20 +25,19 @@ class Gossip:
         self.index = index
         nothing: Deps = (NO_SLOT,) * grid.n
         self.executed: dict[NodeId, Deps] = dict.fromkeys(others, nothing)
-        """What each other replica has executed, durably; never goes down."""
+        """Each peer's durable executed vector. It never decreases."""
         self._forgotten: dict[NodeId, list[Slot]] = {node: [NO_SLOT] * grid.n for node in others}
         self._settled: dict[NodeId, Deps] = dict.fromkeys(others, nothing)
         self._promised: dict[NodeId, Deps] = dict.fromkeys(others, nothing)
         self.own_executed: Deps = grid.executed
-        """What this replica may say that it has executed: the decisions that led to it are on its disk, so a restart
-        executes them again before it answers anybody."""
+        """The executed vector that this replica may announce. Its commits are durable, so a restart replays them."""
         self.own_promised: Deps = tuple(index.promised)
-        """The promise that is durable."""
+        """The latest durable dependency promise."""
         self._pending_executed: tuple[int, Deps] | None = None
         self._pending_promised: tuple[int, Deps] | None = None
 
     def hear(self, heartbeat: Heartbeat) -> None:
-        """Another replica has spoken."""
+        """Merge the vectors from a peer's heartbeat."""
         for known, heard in (
             (self.executed, heartbeat.executed),
             (self._settled, heartbeat.settled),
@@ -46,7 +48,7 @@ class Gossip:
             column.top = max(column.top, highest)
 
     def note_durable(self, persisted: int, gate: int) -> None:
-        """What has reached the disk may be told. `gate`: the write that holds what there is now."""
+        """Publish the vectors that have become durable, and stage the current one to wait for `write_no`."""
         if self._pending_promised is not None and self._pending_promised[0] <= persisted:
             self.own_promised = self._pending_promised[1]
             self._pending_promised = None
@@ -57,7 +59,7 @@ class Gossip:
             self._pending_executed = gate, self.grid.executed
 
     def next_promise(self) -> Deps | None:
-        """Settle what all have executed. Returns what this replica may promise beyond what it has; None: nothing."""
+        """Advance the settled vector and return a higher dependency promise, or None if none is possible."""
         index = self.index
         index.settle(_least(self.executed, self.own_executed))
         goal = _least(self._settled, tuple(index.settled))
@@ -65,7 +67,7 @@ class Gossip:
             wanted <= promised for wanted, promised in zip(goal, index.promised, strict=True)
         ):
             return None
-        # Instances that may not be executed everywhere: whoever votes for them unchanged must not have promised more.
+        # The promise must not exceed the initial deps of an instance that some replica may not have executed.
         limit = list(goal)
         for column, settled in zip(self.grid.columns, _least(self.executed, self.own_executed), strict=True):
             for slot in range(settled + 1, column.top + 1):
@@ -76,37 +78,39 @@ class Gossip:
         return None if promise == tuple(index.promised) else promise
 
     def vow(self, promise: Deps, gate: int) -> None:
-        """The promise counts from now on, and may be told once write `gate` is durable."""
+        """Enforce a dependency promise immediately, and announce it once `write_no` is durable."""
         self.index.promise(promise)
         self._pending_promised = gate, promise
 
     def lower(self) -> None:
-        """Let the index forget what all have promised, as far as it is executed here for good."""
+        """Advance the index floor to the slots that all replicas have promised and this one has durably executed."""
         least = _least(self._promised, self.own_promised)
         self.index.lower(map(min, least, self.own_executed))
 
     @property
     def shared(self) -> Deps:
-        """Per column, up to where a majority of the replicas has executed everything, durably."""
+        """The prefix of each instance log that a majority has durably executed."""
         vectors = [*self.executed.values(), self.own_executed]
         quorum = len(vectors) // 2 + 1
         return tuple(sorted(column, reverse=True)[quorum - 1] for column in zip(*vectors, strict=True))
 
     def has_executed_all(self, goal: Deps) -> bool:
-        """Whether every replica has told, and this one knows durably, that it has executed everything up to `goal`."""
+        """Return whether all replicas have durably executed everything up to `target`."""
         least = _least(self.executed, self.own_executed)
         return all(have >= wanted for have, wanted in zip(least, goal, strict=True))
 
     def lag(self, connected: frozenset[NodeId]) -> int:
-        """How many instances this replica is behind the connected ones."""
+        """Return the number of instances by which this replica trails its connected peers."""
         highest = list(self.grid.executed)
         for node in sorted(connected & self.executed.keys()):
             highest = list(map(max, highest, self.executed[node]))
         return sum(highest) - sum(self.grid.executed)
 
     def who_has(self, replica: int, slot: int, connected: frozenset[NodeId]) -> NodeId | None:
-        """A connected replica that has executed an instance: one that can still tell it, if there is any, and the one
-        that is furthest in its column."""
+        """Return a connected peer that has executed the instance, or None.
+
+        Peers that have not compacted the instance are preferred, and then the one that is furthest ahead.
+        """
         able = [node for node, executed in self.executed.items() if node in connected and executed[replica] >= slot]
         return max(
             able,
@@ -115,11 +119,11 @@ class Gossip:
         )
 
     def can_tell(self, node: NodeId, replica: int, slot: int) -> bool:
-        """Whether `node` has not said that it has forgotten the instance, or a later one of that column."""
+        """Return whether `node` may still have the instance, based on the compactions that it has reported."""
         return slot > self._forgotten[node][replica]
 
     def on_forgotten(self, node: NodeId, replica: int, slot: int) -> None:
-        """`node` has executed and forgotten this instance, and those before it: they are forgotten in their order."""
+        """Record that `node` has compacted this instance, and therefore all earlier ones in the same log."""
         self._forgotten[node][replica] = max(self._forgotten[node][replica], slot)
 
 

@@ -1,4 +1,4 @@
-"""Replicas tell each other how far they are. So each one learns whether it has caught up, and what it may forget."""
+"""EPaxos heartbeats, from which a replica learns whether it has caught up and what it can compact."""
 
 from typing import TYPE_CHECKING
 
@@ -13,14 +13,14 @@ if TYPE_CHECKING:
     from paxos_twisted.consensus.epaxos.replica import EPaxos
 
 BEHIND = 256
-"""A replica that lags by more executed instances than this does not serve clients yet."""
+"""Maximum lag, in executed instances, at which a replica starts to serve clients."""
 
 SWEEP_KEYS = 4096
-"""Keys of the conflict index that are looked at in one heartbeat's time."""
+"""Number of conflict index keys scanned per heartbeat interval."""
 
 
 class Heartbeats:
-    """The part of one replica that sends and answers heartbeats."""
+    """The component that sends and handles heartbeats."""
 
     def __init__(self, replica: "EPaxos") -> None:
         self.replica = replica
@@ -28,11 +28,11 @@ class Heartbeats:
         self.gossip = replica.gossip
         self.is_caught_up = replica.n == 1
         self.heard: set[NodeId] = set()
-        """Who has answered, since it was suspected last."""
-        self._told: set[NodeId] = set()  # who has said how far it is, since then
+        """Peers that have replied since they were last suspected."""
+        self._told: set[NodeId] = set()  # Peers that have reported progress since they were last suspected.
 
     def own(self) -> Heartbeat:
-        """How far this replica is."""
+        """Build a heartbeat with this replica's progress vectors."""
         replica, gossip = self.replica, self.gossip
         return Heartbeat(
             replica.node,
@@ -45,7 +45,7 @@ class Heartbeats:
         )
 
     def beat(self) -> None:
-        """Tell the others how far we are, and draw conclusions from what they have told."""
+        """Garbage-collect the conflict index and broadcast a heartbeat."""
         replica, gossip, index = self.replica, self.gossip, self.replica.index
         if replica.silence is not None:
             self._try_to_speak(replica.silence)
@@ -67,7 +67,7 @@ class Heartbeats:
         self.gossip.vow(promise, self.voice.gate)
 
     def on_heartbeat(self, heartbeat: Heartbeat) -> None:
-        """Another replica tells how far it is."""
+        """Record a peer's progress and reply."""
         replica = self.replica
         vectors = (heartbeat.executed, heartbeat.settled, heartbeat.promised, heartbeat.highest)
         if any(len(vector) != replica.n for vector in vectors):
@@ -80,24 +80,24 @@ class Heartbeats:
         self.voice.send((heartbeat.sender,), HeartbeatReply(replica.node, heartbeat.stamp))
 
     def on_reply(self, reply: HeartbeatReply) -> None:
-        """Another replica has heard this one."""
+        """Record a peer's liveness and round-trip time."""
         replica = self.replica
         replica.watch.on_trip(reply.sender, replica.now_ms - reply.stamp)
         replica.on_sign_of_life(reply.sender)
-        self._see_if_caught_up()  # not only with the next heartbeat: when an epoch begins, clients wait for this
+        self._see_if_caught_up()  # Check immediately, because clients are waiting when an epoch starts.
         replica.check_serving()
 
     def on_suspected(self, node: NodeId) -> None:
-        """What `node` has said counts no more."""
+        """Stop counting a suspected peer toward the quorum."""
         self.heard.discard(node)
         self._told.discard(node)
         if not self.has_majority():
-            self.is_caught_up = False  # who knows what they do meanwhile
+            self.is_caught_up = False  # The majority may make progress without this replica.
 
-    # Has this replica caught up?
+    # Readiness
 
     def has_majority(self) -> bool:
-        """Whether a majority, this replica included, is connected and has answered."""
+        """Return whether a majority, including this replica, is unsuspected and has replied."""
         replica = self.replica
         return len((replica.failure_detector.connected() & self.heard) | {replica.node}) >= replica.quorum_size
 
@@ -106,15 +106,15 @@ class Heartbeats:
             self.is_caught_up = self.gossip.lag(self.replica.failure_detector.connected()) <= BEHIND
 
     def look_where_others_are(self) -> None:
-        """See whether this replica has what the others have told of."""
+        """Compare this replica's progress with the progress reported by its peers."""
         replica = self.replica
         told = [self.gossip.executed[node] for node in replica.others if node in self._told]
         replica.readiness.look(replica.grid.executed, told, replica.quorum_size - 1, replica.now_ms)
 
-    # While it keeps silent
+    # Corruption recovery
 
     def _try_to_speak(self, silence: Silence) -> None:
-        """End the silence, when all have executed whatever this replica may have been asked about."""
+        """Stop abstaining once all replicas have executed every instance that a lost vote could apply to."""
         replica, goal = self.replica, silence.goal
         if goal is None or not self.gossip.has_executed_all(goal) or replica.disk is DiskState.FULL:
             self.voice.send(replica.others, silence.census)
@@ -122,10 +122,10 @@ class Heartbeats:
         replica.silence = None
         self.voice.is_silent = False
         self._vow(goal)
-        self.voice.out.is_snapshot_stale = True  # with a new one the unreadable records can go
+        self.voice.out.is_snapshot_stale = True  # A new snapshot allows the corrupt records to be deleted.
 
     def on_census_reply(self, reply: CensusReply) -> None:
-        """Another replica tells of which instances it has heard."""
+        """Record the highest slots known to a peer."""
         replica = self.replica
         if replica.silence is not None and len(reply.highest) == replica.n and replica.silence.on_reply(reply):
             replica.owner.begin_above(reply.highest[replica.me])

@@ -1,7 +1,7 @@
-"""What commands touch, and whether two instances interfere. [EP 4.1; rule 60]
+"""Access sets and the interference relation between instances. [EP 4.1; rule 60]
 
-Interference is symmetric, and rather too large than too small: the same key and at least one write, the same client, or
-anything and a barrier. A batch touches what any of its commands touches.
+Interference is symmetric and conservative. Two commands interfere if they share a key that either one writes, if they
+come from the same client, or if either is a barrier. A batch accesses the union of its commands' keys.
 """
 
 from collections.abc import Callable, Sequence
@@ -13,25 +13,25 @@ from paxos_twisted.protocol.command import Command, Own, Series, array_of, reque
 from paxos_twisted.statemachine.application import Application, Footprint
 
 Key = Any
-"""Of an application: whatever `Application.footprint` says. Of a client: (id,), so that no two of them meet."""
+"""A key from `Application.footprint`, or `(client_id,)` for a session. The tuple keeps the two kinds distinct."""
 
 
 class Access(msgspec.Struct, frozen=True, gc=False):
-    """What an instance touches."""
+    """The keys that an instance reads and writes."""
 
     reads: frozenset[Key] = frozenset()
-    """Keys that are read and not written."""
+    """Keys that are read but not written."""
     writes: frozenset[Key] = frozenset()
-    """Keys that are written; the clients of its commands are among them."""
+    """Keys that are written, including the session keys of the commands' clients."""
     reads_all: bool = False
-    """Reads every key of the application."""
+    """Whether the instance reads every application key."""
     writes_all: bool = False
-    """Touches everything: it interferes with every instance, whatever that one does."""
+    """Whether the instance interferes with every instance other than a no-op."""
     writes_some: bool = False
-    """Writes a key of the application (and not only its sessions)."""
+    """Whether the instance writes an application key, as opposed to only session keys."""
 
     def interferes(self, other: "Access") -> bool:
-        """Whether the order of the two matters."""
+        """Return whether the execution order of the two instances matters."""
         if self.is_nothing or other.is_nothing:
             return False
         if self.writes_all or other.writes_all:
@@ -46,12 +46,12 @@ class Access(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def is_nothing(self) -> bool:
-        """A no-op: its place in the order does not matter to anybody."""
+        """Whether nothing is accessed, as with a no-op."""
         return not (self.reads or self.writes or self.reads_all or self.writes_all)
 
     @property
     def keys(self) -> frozenset[Key]:
-        """All keys that are named."""
+        """All explicitly listed keys."""
         return self.reads | self.writes
 
 
@@ -59,12 +59,14 @@ NOTHING: Final = Access()
 EVERYTHING: Final = Access(writes_all=True, writes_some=True)
 
 Footprints = Callable[[bytes, int], "list[Access]"]
-"""(body, count) -> what each command touches. Raises msgspec.DecodeError for a body that does not hold just `count`
-commands of the application."""
+"""A function from `(body, count)` to the access set of each command.
+
+It raises `msgspec.DecodeError` unless the body contains exactly `count` valid commands.
+"""
 
 
 def footprints_of(application: Application) -> Footprints:
-    """Return how commands of this application are looked at."""
+    """Build a function that decodes the access sets of an application's commands."""
     command_type = request_type(application.op_type, application.series_type)
     decoder: msgspec.msgpack.Decoder[list[Command[Any] | Series[Any] | Own | None]] = msgspec.msgpack.Decoder(
         list[command_type | Own | None]  # type: ignore[valid-type]
@@ -79,7 +81,7 @@ def footprints_of(application: Application) -> Footprints:
                 footprints = application.footprints_of_series(command.ops)
                 return joined([_access(command.client, footprint) for footprint in footprints])
         except Exception:
-            return EVERYTHING  # it will fail at all replicas, and there in one order, too
+            return EVERYTHING  # Make all replicas run the failing command in the same order.
         return EVERYTHING
 
     def look(body: bytes, count: int) -> list[Access]:
@@ -100,8 +102,9 @@ def _access(client: int, footprint: Footprint) -> Access:
 
 
 def joined(accesses: Sequence[Access]) -> Access:
-    """What a batch of commands touches."""
-    accesses = [access for access in accesses if access is not NOTHING]  # behind a series there are thousands
+    """Return the union of the access sets."""
+    # An OpBatch can be padded with thousands of no-ops.
+    accesses = [access for access in accesses if access is not NOTHING]
     if not accesses:
         return NOTHING
     if len(accesses) == 1:

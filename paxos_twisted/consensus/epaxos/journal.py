@@ -1,5 +1,4 @@
-"""The log of a replica: what it has answered, what is decided, and what may be forgotten.
-[rules 66, 76]"""
+"""Persistence and compaction of an EPaxos replica's votes and commits. [rules 66, 76]"""
 
 from paxos_twisted.common.limits import Limits
 from paxos_twisted.common.types import Slot
@@ -13,11 +12,15 @@ from paxos_twisted.consensus.records import Cell, Decisions, Truncated, Vowed
 
 
 class Journal:
-    """Writes the records of one replica.
+    """Writer of an EPaxos replica's log records.
 
     Args:
-        position: where the snapshot stands that the replica starts from.
-        covered: what was executed there.
+        acceptor: The acceptor whose state is persisted.
+        gossip: The peers' execution progress.
+        outbox: The destination for records.
+        position: The position of the snapshot that the replica starts from.
+        snapshot_executed: The instances that the snapshot covers.
+        limits: Limits on the instances retained after compaction.
     """
 
     def __init__(
@@ -30,23 +33,23 @@ class Journal:
         limits: Limits,
     ) -> None:
         self.position = position
-        """Commands given out so far, less one. It says how much, not what: the order differs between replicas."""
+        """The number of executed commands minus one. It does not identify them, since replicas differ in order."""
         self._acceptor = acceptor
         self._gossip = gossip
         self._voice = voice
         self._covered = covered
         self._limits = limits
-        self._parts: dict[Slot, Executed] = {}  # position -> executed set of a snapshot in the making
-        self._decided: list[Instance] = []  # committed, and not yet in a record
+        self._parts: dict[Slot, Executed] = {}  # Keyed by position.
+        self._decided: list[Instance] = []
 
     def write_changed(self) -> None:
-        """Write down the votes that are new."""
+        """Write every instance that has unwritten changes."""
         for instance in self._acceptor.changed:
             self.write(instance)
         self._acceptor.changed.clear()
 
     def write(self, instance: Instance, status: int | None = None) -> None:
-        """Write down what is known of an instance; its commands only the first time. `status`: instead of its own."""
+        """Write an instance's state, optionally overriding its `status`. The commands are written only once."""
         is_first = instance.written_at is None
         if is_first:
             instance.written_at = self.position
@@ -71,11 +74,11 @@ class Journal:
         )
 
     def on_decided(self, instance: Instance) -> None:
-        """It is committed, which is to be written some time."""
+        """Queue a commit for the next `write_commits`."""
         self._decided.append(instance)
 
     def write_decisions(self) -> None:
-        """Decisions since the last write: the commands of those that were never written, and a line for each other."""
+        """Write the queued commits, using one compact record for those whose commands are already in the log."""
         if not self._decided:
             return
         lines = []
@@ -91,11 +94,11 @@ class Journal:
     # Snapshots
 
     def begin_snapshot(self) -> None:
-        """A snapshot of the state at `position` is in the making."""
+        """Record the executed set for a snapshot that starts at the current position."""
         self._parts[self.position] = executed_of(self._acceptor.grid)
 
     def on_snapshot(self, slot: Slot) -> None:
-        """It is durable: forget what it covers and nobody is likely to need."""
+        """Compact instances and records now that the snapshot at `slot` is durable."""
         covered = self._parts.pop(slot, None)
         for position in [position for position in self._parts if position < slot]:
             del self._parts[position]
@@ -105,27 +108,29 @@ class Journal:
             self._truncate(slot)
 
     def on_installed(self, slot: Slot, covered: Executed) -> None:
-        """The snapshot of a peer is durable here."""
+        """Compact the log now that a peer's snapshot is durable."""
         self._covered = covered
         self._parts.clear()
         self._truncate(slot)
 
     def on_taken_over(self) -> None:
-        """The state is that of a peer's snapshot now: decisions that are in it need not be written."""
+        """Discard queued commits that an installed snapshot already covers."""
         grid = self._acceptor.grid
         self._decided = [instance for instance in self._decided if not grid.is_executed(*instance.id)]
 
     def has_snapshot_for(self, executed: Deps) -> bool:
-        """Whether the durable snapshot has everything that a peer has executed."""
+        """Return whether the durable snapshot covers everything that a peer has `executed`."""
         return all(have >= wanted for have, wanted in zip(self._covered.prefix, executed, strict=True))
 
     def _forget_executed(self) -> None:
-        """Forget executed instances that the durable snapshot covers: those that all have executed, at once; those that
-        a majority has executed, the oldest ones beyond a bound. Who needs them takes the snapshot. [rule 76]
+        """Discard executed instances that the durable snapshot covers. [rule 76]
 
-        Why a majority: 1. All nodes lose power. 2. Each has executed a last instance that no other has, and has a
-        snapshot with it. 3. Had they forgotten those, each would need a snapshot of another one, and none would do: it
-        lacks what was executed here. Nobody could go on.
+        Instances executed by all replicas are discarded immediately. Those executed by a majority are discarded, oldest
+        first, once they exceed the retention limits.
+
+        The majority requirement prevents a deadlock. After a cluster-wide power loss, each replica could have a
+        snapshot with an instance that no other replica has executed. If those instances were compacted, every replica
+        would need a peer's snapshot, but no such snapshot would cover its own executed set.
         """
         bytes_kept = 0
         settled = self._acceptor.index.settled
@@ -141,9 +146,11 @@ class Journal:
                     del column.cells[slot]
 
     def _truncate(self, slot: Slot) -> None:
-        """Let the records go that were written before position `slot`, after repeating what they say of instances that
-        the snapshot does not cover, or that few have executed (see `_forget_executed`). Not while the replica keeps
-        silent: another start must find out that something is lost."""
+        """Delete the records written before position `slot`.
+
+        Instances that the snapshot does not cover, or that no majority has executed, are rewritten first. An abstaining
+        replica deletes nothing, because the next restart must still detect the corruption.
+        """
         if self._voice.is_silent:
             return
         shared = self._gossip.shared

@@ -1,5 +1,4 @@
-"""What a replica says to the others and hears of itself. "Persist, then promise" is the `Outbox`; here are besides the
-count of messages and the silence of a replica that has forgotten something (see `silence`)."""
+"""An outbox that counts messages and suppresses them during corruption recovery."""
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.epaxos.messages import Ask, Census, Message
@@ -7,24 +6,24 @@ from paxos_twisted.consensus.outbox import Outbox
 
 
 class Voice(Outbox):
-    """The output of one replica. `counters["messages"]` counts what is sent."""
+    """The outbox of an EPaxos replica. It counts sent messages in `counters["messages"]`."""
 
     def __init__(self, counters: dict[str, int], *, is_silent: bool) -> None:
         super().__init__()
         self.is_silent = is_silent
-        """Only questions leave."""
+        """Whether to drop all messages except `FetchCommits` and `HighestInstanceQuery`."""
         self._counters = counters
 
     def send(self, receivers: tuple[NodeId, ...], message: Message) -> None:
-        """Send at once."""
+        """Queue a message, unless it is suppressed because the replica is abstaining."""
         if self.is_silent and not isinstance(message, Ask | Census):
             return
         self._counters["messages"] += len(receivers)
         super().send(receivers, message)
 
     def send_after(self, receivers: tuple[NodeId, ...], message: Message) -> None:
-        """Send when everything gathered so far is durable."""
+        """Queue a message to be sent once all records so far are durable."""
         assert not self.is_silent
-        if self.gate > self.persisted:  # else `send` counts it
+        if self.gate > self.persisted:  # Otherwise, `send` counts it.
             self._counters["messages"] += len(receivers)
         super().send_after(receivers, message)

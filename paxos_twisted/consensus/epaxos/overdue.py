@@ -1,11 +1,11 @@
-"""Which uncommitted instances are overdue, and what to do about each: ask for it, or recover it.
-[rules 69, 72, 76]
+"""Detection of overdue instances, and the choice between fetching and recovering them.
 
-Every uncommitted instance that was heard of, also as somebody's dependency or as a hole in a column, keeps others from
-running. What some replica has executed is asked for there (see `catch_up`). What an owner that works is driving is left
-to it for a while, then asked for, then recovered. What an owner that is suspected has left is recovered at once, as
-others may wait for it: by the next replica first, the others a step apart, so that they seldom meet. (Those that have
-met try again after a time that is drawn.)
+Any uncommitted instance can block execution, even one known only as a dependency or a gap. [rules 69, 72, 76]
+
+* If a peer has executed the instance, it is fetched from that peer. See `catch_up`.
+* If its command leader is healthy, the replica waits, then fetches it, and finally recovers it.
+* If its command leader is suspected, the next replica recovers it immediately. The other replicas follow at staggered
+  times to avoid dueling recoveries, and back off randomly if they collide.
 """
 
 from collections.abc import Callable
@@ -20,36 +20,40 @@ from paxos_twisted.consensus.epaxos.messages import COMMITTED
 from paxos_twisted.consensus.epaxos.settings import Settings
 
 STEP_MS = 40
-"""Recoveries of one instance by different replicas begin this far apart, and the time of a round trip: so long it may
-take until all have noticed that the owner is gone, and then until they hear of the first recovery. A second one would
-only get in its way."""
+"""Delay between successive replicas' recoveries of an instance, in addition to one round trip.
+
+It gives each replica time to detect the failure and learn of an earlier recovery before it starts a competing one.
+"""
 
 LOOK_FURTHER = 8
-"""In a column, at most this many times EPAXOS_LOOK_AT_MAX slots are looked over."""
+"""Maximum slots scanned per log, as a multiple of `EPAXOS_OVERDUE_SCAN_MAX`."""
 
 PATIENCE_DOUBLED = 3
-"""An unanswered question is repeated after the patience, then twice, four and eight times that."""
+"""Maximum number of times that the fetch timeout doubles."""
 
 RECOVER_MAX = 64
-"""Recoveries that one look begins."""
+"""Maximum number of recoveries that one scan starts."""
 
 
 class Todo(NamedTuple):
-    """What one look at the grid has found."""
+    """The actions that result from one scan of the instance space."""
 
     missed: list[InstanceId]
-    """Others have executed these."""
+    """Instances that a peer has already executed."""
     ask: dict[NodeId, Ranges]
-    """Of their owners, who may have decided them."""
+    """Instances to request from their command leaders, which may have committed them."""
     recover: list[Instance]
 
 
 class Watch:
-    """Remembers since when what is overdue.
+    """Timers that determine when uncommitted instances are fetched or recovered.
 
     Args:
-        members: the node of each replica number.
-        me: this replica's number.
+        instances: The instance space.
+        gossip: The peers' execution progress.
+        members: Node IDs by replica index.
+        replica_index: This replica's index.
+        settings: The engine settings.
     """
 
     def __init__(self, grid: Grid, gossip: Gossip, members: tuple[NodeId, ...], me: int, settings: Settings) -> None:
@@ -62,39 +66,39 @@ class Watch:
         self._not_before: dict[InstanceId, int] = {}
         self._suspected_ms: dict[NodeId, int] = {}
         self._trips_ms: dict[NodeId, int] = {}
-        self._asked: dict[InstanceId, tuple[int, int]] = {}  # when it was asked for, and how often
+        self._asked: dict[InstanceId, tuple[int, int]] = {}  # Pairs of (last request time, attempts).
 
     @property
     def is_urgent(self) -> bool:
-        """A suspected replica has left something open. Others may wait for that: look at it now, not in a while."""
+        """Whether a suspected replica has unexecuted instances, which calls for an immediate scan."""
         if not self._suspected_ms:
             return False
         columns = zip(self.members, self.grid.columns, strict=True)
         return any(node in self._suspected_ms and column.executed < column.top for node, column in columns)
 
     def on_suspected(self, node: NodeId, now_ms: int) -> None:
-        """What `node` has left open is to be recovered, from `now_ms` on."""
+        """Make the uncommitted instances of `node` eligible for recovery from `now_ms` onward."""
         self._suspected_ms[node] = now_ms
 
     def on_restored(self, node: NodeId) -> None:
-        """It is heard again: what is open may only have been slow."""
+        """Apply the normal timeouts to the instances of `node` again."""
         self._suspected_ms.pop(node, None)
 
     def on_trip(self, node: NodeId, trip_ms: int) -> None:
-        """A heartbeat to `node` and its answer took so long."""
+        """Record the latest heartbeat round-trip time to `node`."""
         self._trips_ms[node] = trip_ms
 
     def postpone(self, instance: InstanceId, until_ms: int) -> None:
-        """Somebody else recovers it, or a recovery of ours has failed: leave it alone until then."""
+        """Delay recovery of an instance until `until_ms`, after a failed or competing attempt."""
         self._not_before[instance] = max(self._not_before.get(instance, 0), until_ms)
 
     def forget(self, instance: InstanceId) -> None:
-        """It is committed."""
+        """Remove the timers of a committed instance."""
         self._not_before.pop(instance, None)
         self._asked.pop(instance, None)
 
     def look(self, now_ms: int, connected: frozenset[NodeId], is_driven: Callable[[InstanceId], bool]) -> Todo:
-        """Look at what is not committed. `is_driven`: this replica proposes or recovers the instance already."""
+        """Plan repairs for uncommitted instances, skipping those that this replica is proposing or recovering."""
         todo = Todo([], {}, [])
         for replica, column in enumerate(self.grid.columns):
             looked_at = 0
@@ -123,7 +127,7 @@ class Watch:
         if now_ms < self._not_before.get(instance.id, 0):
             return
         if replica == self.me:
-            todo.recover.append(instance)  # begun before a restart: nobody drives it
+            todo.recover.append(instance)  # The proposal was preempted or lost in a restart.
         elif owner in self._suspected_ms:
             due = max(instance.known_ms, self._suspected_ms[owner]) + self._turn_ms(replica, connected)
             if now_ms >= due:
@@ -141,7 +145,7 @@ class Watch:
             self._asked[instance.id] = (now_ms, times + 1)
 
     def _turn_ms(self, owner: int, connected: frozenset[NodeId]) -> int:
-        """How long this replica lets others try first: the connected ones between the owner and itself."""
+        """Return this replica's recovery delay: one step per connected replica between it and the command leader."""
         n = len(self.members)
         between = range(1, (self.me - owner) % n)
         rank = sum(self.members[(owner + step) % n] in connected for step in between)

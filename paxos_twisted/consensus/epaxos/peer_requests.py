@@ -1,4 +1,4 @@
-"""What a replica answers to others: its votes, the decisions that it knows, and where only a snapshot helps."""
+"""Handling of peer requests for votes, commits and snapshots."""
 
 from typing import TYPE_CHECKING, Any
 
@@ -23,20 +23,20 @@ if TYPE_CHECKING:
     from paxos_twisted.consensus.epaxos.replica import EPaxos
 
 SLOTS_AHEAD_MAX = 10_000_000
-"""Messages about slots further ahead than this are not from a sane peer."""
+"""Messages for slots further than this beyond the executed prefix are treated as invalid."""
 
 Question = PreAccept | Accept | Prepare | Validate
 
 
 class Answers:
-    """The part of one replica that others ask."""
+    """The component that replies to requests from peers."""
 
     def __init__(self, replica: "EPaxos") -> None:
         self.replica = replica
         self.voice = replica.voice
 
     def is_sane(self, message: Any) -> bool:
-        """Whether a message about an instance can be one of a replica of this cluster."""
+        """Return whether a message's replica indexes, slot and vector lengths are valid for this cluster."""
         n, columns = self.replica.n, self.replica.grid.columns
         if message.replica >= n or message.slot > columns[message.replica].executed + SLOTS_AHEAD_MAX:
             return False
@@ -49,7 +49,7 @@ class Answers:
         )
 
     def on_question(self, message: Question) -> None:
-        """Vote, promise or judge, and say so when it is durable."""
+        """Pass a request to the acceptor and send its reply once the new state is durable."""
         replica, acceptor = self.replica, self.replica.acceptor
         if replica.disk is DiskState.FULL or replica.silence is not None:
             return
@@ -72,17 +72,17 @@ class Answers:
         self.voice.send_after((message.sender,), answer)
 
     def on_question_about_forgotten(self, message: Any) -> None:
-        """Whoever asks about an instance that is executed and forgotten here needs a snapshot; never "not seen"."""
+        """Reply with `Compacted` to a vote request for a compacted instance."""
         if isinstance(message, Question):
             self.voice.send((message.sender,), Collected(self.replica.node, message.replica, message.slot))
 
     def on_ask(self, ask: Ask) -> None:
-        """Tell the decisions that we know; for what is forgotten here, offer a snapshot."""
+        """Send the requested commits, and offer a snapshot if any of them are compacted."""
         replica = self.replica
         if len(ask.executed) != replica.n:
             return
         answer = Answer(replica.limits.catch_up_bytes)
-        forgotten: dict[int, Slot] = {}  # the last one of each column
+        forgotten: dict[int, Slot] = {}  # Keyed by replica index.
         for column_no, start, stop in ask.wanted:
             if column_no >= replica.n or stop - start > SLOTS_AHEAD_MAX:
                 return
@@ -106,7 +106,7 @@ class Answers:
             self._offer_snapshot(ask.sender, ask.executed)
 
     def _offer_snapshot(self, node: NodeId, executed: Deps) -> None:
-        """Offer the snapshot if it has what `node` has executed; else take a new one, as soon as that would have it."""
+        """Offer the snapshot if it covers the peer's executed set, or request a new one if that would."""
         out = self.voice.out
         if self.replica.journal.has_snapshot_for(executed):
             if node not in out.snapshot_wanted_by:

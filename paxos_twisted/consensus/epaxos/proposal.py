@@ -1,8 +1,9 @@
-"""The command leader: drives an instance of its own in ballot 0, to the fast path or the slow one.
-[EP Fig. 2; rules 62-64, 68]
+"""Vote counting for an instance in ballot 0, and the choice between the fast and slow paths.
 
-    PreAccept ──> a fast quorum answered exactly what was sent ───────────────> committed (fast), once that is durable
-             └──> a majority answered, and the fast path is out of reach ──> Accept ──> majority ──> committed (slow)
+[EP Fig. 2; rules 62-64, 68] ::
+
+    PreAccept ──> a fast quorum replies unchanged ──> persist ─────────────────> committed (fast)
+             └──> a majority replies, but no fast quorum ──> Accept ──> majority ──> committed (slow)
 """
 
 from enum import Enum
@@ -14,7 +15,7 @@ from paxos_twisted.consensus.epaxos.quorums import fast_quorum, slow_quorum
 
 
 class Step(Enum):
-    """What is to be done now."""
+    """The command leader's next action for a proposal."""
 
     WAIT = "wait"
     COMMIT_FAST = "fast"
@@ -23,12 +24,14 @@ class Step(Enum):
 
 
 class Proposal:
-    """One instance of this replica, until it is committed or somebody recovers it.
+    """The voting state of a local instance, until it is committed or preempted by a recovery.
 
     Args:
-        instance: pre-accepted by the owner itself.
-        asked: who gets the PreAccept.
-        n: number of replicas.
+        instance: The instance, already pre-accepted locally.
+        recipients: The peers that receive the PreAccept.
+        n: The number of replicas.
+        now_ms: The engine time.
+        timeout_ms: The initial retransmission timeout.
     """
 
     __slots__ = (
@@ -39,22 +42,22 @@ class Proposal:
     def __init__(self, instance: Instance, asked: tuple[NodeId, ...], n: int, now_ms: int, wait_ms: int) -> None:
         self.instance = instance
         self.asked = asked
-        """Whose answers to the newest PreAccept or Accept are worth waiting for."""
+        """The peers expected to reply in the current phase."""
         self.wait_ms = wait_ms
         self.deadline_ms = now_ms + wait_ms
         self.is_accepting = False
-        """The slow path: Accepts are out."""
+        """Whether the proposal has entered the Accept phase of the slow path."""
         self.is_widened = False
-        """A chosen replica was silent, so all others were asked, too."""
+        """Whether a request has been retransmitted to all peers because a selected one did not reply."""
         self._fast, self._slow = fast_quorum(n), slow_quorum(n)
         self._answers: dict[NodeId, tuple[Deps, int]] = {}
         self._accepts: set[NodeId] = set()
-        # Our own votes count once they are durable. [rule 66]
+        # Local votes count only once they are durable. [rule 66]
         self._own_answer = False
         self._own_accept = False
 
     def on_own_durable(self, now_ms: int) -> None:
-        """The newest vote of this replica for its own instance is on disk. Only now a PreAccept leaves."""
+        """Count the local vote and restart the timeout, since a PreAccept is sent only after this write."""
         self.deadline_ms = now_ms + self.wait_ms
         if self.is_accepting:
             self._own_accept = True
@@ -62,34 +65,34 @@ class Proposal:
             self._own_answer = True
 
     def on_pre_accept_reply(self, sender: NodeId, deps: Deps, seq: int) -> None:
-        """The first answer of a replica is final."""
+        """Record a pre-accept vote. Only the first reply from each peer counts."""
         if not self.is_accepting:
             self._answers.setdefault(sender, (deps, seq))
 
     def on_accept_reply(self, sender: NodeId) -> None:
-        """A vote in ballot 0."""
+        """Record an accept vote in ballot 0."""
         if self.is_accepting:
             self._accepts.add(sender)
 
     def has_answered(self, node: NodeId) -> bool:
-        """Whether that replica has pre-accepted: it knows the commands."""
+        """Return whether `node` has pre-accepted the instance, and therefore has its commands."""
         return node in self._answers
 
     def is_answered_by(self, node: NodeId) -> bool:
-        """Whether that replica has answered the newest question."""
+        """Return whether `node` has replied in the current phase."""
         return node in (self._accepts if self.is_accepting else self._answers)
 
     @property
     def is_own_durable(self) -> bool:
-        """Our own newest vote is on disk. Before, nobody can be blamed for silence, and asking again would not help."""
+        """Whether the local vote in the current phase is durable. Peers are not timed out before then."""
         return self._own_accept if self.is_accepting else self._own_answer
 
     def silent(self) -> tuple[NodeId, ...]:
-        """Who was asked and has not answered."""
+        """Return the recipients that have not replied in the current phase."""
         return tuple(node for node in self.asked if not self.is_answered_by(node))
 
     def next_step(self, now_ms: int) -> Step:
-        """What the answers allow. A majority that has not become a fast quorum in time goes the slow way."""
+        """Choose the next action. A majority without a fast quorum takes the slow path by the deadline."""
         if self.is_accepting:
             is_done = self._own_accept and len(self._accepts) + 1 >= self._slow
             return Step.COMMIT_SLOW if is_done else Step.WAIT
@@ -106,7 +109,7 @@ class Proposal:
         return Step.ACCEPT if is_out_of_reach or now_ms >= self.deadline_ms else Step.WAIT
 
     def union(self) -> tuple[Deps, int]:
-        """What all answers together say: the value of the slow path."""
+        """Return the union of the reported `deps` and the highest `seq`, for the slow path."""
         deps, seq = list(self.instance.deps), self.instance.seq
         for other_deps, other_seq in self._answers.values():
             deps = list(map(max, deps, other_deps))
@@ -114,14 +117,14 @@ class Proposal:
         return tuple(deps), seq
 
     def accept(self, asked: tuple[NodeId, ...], now_ms: int, wait_ms: int) -> None:
-        """Accepts go to `asked` now."""
+        """Enter the slow path, expecting replies from `recipients`."""
         self.is_accepting = True
         self.asked = asked
         self.wait_ms = wait_ms
         self.deadline_ms = now_ms + wait_ms
 
     def widen(self, likely: tuple[NodeId, ...], now_ms: int, wait_ms_max: int) -> None:
-        """Somebody was silent: all are asked now, and `likely` to answer. Be more patient next time."""
+        """Expect replies from all responsive peers, and double the timeout."""
         self.is_widened = True
         self.asked = likely
         self.wait_ms = min(2 * self.wait_ms, wait_ms_max)

@@ -1,16 +1,15 @@
-"""Which commands begin now, and which wait: the bounds on open instances. [rule 75]
+"""Admission control for local instances. [rule 75]
 
-With steady load on one key, instances depend on each other in ever longer chains and components, and nothing ever runs
-(EPaxos Revisited, section 4). So a replica has at most a few open instances of its own that write a key: what comes
-meanwhile waits and goes together in the next one. A chain then holds at most that many instances of each replica,
-however high the load, and batches grow instead.
+Under sustained load on one key, dependency chains can grow without bound and starve execution (EPaxos Revisited,
+section 4). Each replica therefore limits its in-flight instances per written key. Further commands are parked at that
+key and batched into a later instance, so higher load produces larger batches instead of longer chains::
 
-    add ──> ready ──> take ──> an instance                       on_executed
-                        │  a key is full                             │
-                        └──────────> waits at that key <─────────────┘ back to ready, in the order in which they came
+    add ──> ready ──> take ──> instance                   on_executed
+                        │  key at its limit                   │
+                        └──────────> parked at the key <──────┘ back to ready, in arrival order
 
-An instance travels in one message. So it holds `run_bytes` of commands at most, or a single request. When more
-than that waits at a key, `take` cuts one instance after the other from it.
+An instance is sent in one message, so it holds at most `run_bytes` of commands, or a single larger request. `take`
+splits a larger backlog into successive instances.
 """
 
 from collections import deque
@@ -23,64 +22,67 @@ from paxos_twisted.consensus.epaxos.interference import NOTHING, Access, Footpri
 from paxos_twisted.protocol.command import NOOP, split_run
 
 _ALL: Key = ()
-"""Stands for the key of commands that touch everything."""
+"""Pseudo-key for commands that interfere with everything."""
 
 
 class Entry(NamedTuple):
-    """One command that waits, with the no-ops behind it: a series and its slots stay together. An instance of nothing
-    but no-ops would look like what a recovery decides when it finds no commands."""
+    """A queued command with its trailing no-op padding.
+
+    The two stay together, because an instance with only no-ops could be mistaken for the result of a recovery.
+    """
 
     raw: bytes
     access: Access
     slots: int = 1
-    """The command and its no-ops."""
+    """The number of slots, including padding."""
 
 
 class Intake:
-    """Commands on their way into instances of this replica."""
+    """Queue of commands waiting to be proposed in local instances."""
 
     def __init__(self, footprints: Footprints, limits: Limits = LIMITS) -> None:
         self._limits = limits
         self._footprints = footprints
         self._ready: deque[tuple[Batch, list[Access]]] = deque()
         self._parked: dict[Key, list[Entry]] = {}
-        self._long: dict[Key, None] = {}  # where more waits than one instance holds, and there was room: next one first
+        # Available keys with more parked commands than fit in one instance, in round-robin order.
+        self._long: dict[Key, None] = {}
         self._is_turn_of_long = False
-        # A client's later commands do not overtake its earlier ones: key of the client -> (where they wait, how many).
+        # Maps a client key to (blocking key, parked count), to keep each client's commands in order.
         self._clients: dict[Key, tuple[Key, int]] = {}
         self._open: dict[Key, int] = {}
         self._open_instances = 0
         self._open_bytes = 0
         self.waiting = 0
-        """Commands that are ready or parked."""
+        """The number of ready and parked commands."""
         self.is_strict = False
-        """Something has waited for long to be executed: begin nothing that meets an open instance of ours."""
+        """Whether execution is stalled, which lowers the limit to one in-flight instance per key."""
 
     @property
     def parked(self) -> int:
-        """Commands that wait at a key."""
+        """The number of commands parked at a key."""
         return sum(entry.slots for entries in self._parked.values() for entry in entries)
 
     def add(self, batch: Batch) -> None:
-        """Take commands.
+        """Append a batch to the queue.
 
         Raises:
-            msgspec.DecodeError: they are no commands of the application.
+            msgspec.DecodeError: The batch does not contain valid commands.
         """
         self._ready.append((batch, self._footprints(batch.body, batch.count)))
         self.waiting += batch.count
 
     def add_first(self, batch: Batch) -> None:
-        """The same, before all that waits: these commands have been proposed once already."""
+        """Put a batch at the front of the queue for re-proposal."""
         self._ready.appendleft((batch, self._footprints(batch.body, batch.count)))
         self.waiting += batch.count
 
     def take(self) -> tuple[Batch, Access] | None:
-        """The commands of the next instance, and what they touch; None when there are none, or must not be more."""
+        """Dequeue the next instance's commands and access set, or return None if none can start."""
         while self._ready or self._long:
             if self._open_instances >= EPAXOS_OPEN_MAX or self._open_bytes >= self._limits.window_bytes:
                 return None
-            # In turns: a few busy keys could fill the window for ever, and so could all others.
+            # Alternate, so that neither the hot keys nor the other commands starve.
             self._is_turn_of_long = not self._ready or (bool(self._long) and not self._is_turn_of_long)
             taken = self._take_parked() if self._is_turn_of_long else self._take_ready()
             if taken is not None:
@@ -89,14 +91,14 @@ class Intake:
         return None
 
     def begun(self, batch: Batch, access: Access) -> None:
-        """An instance was begun."""
+        """Count a new instance against the in-flight limits."""
         for key in _keys_of(access):
             self._open[key] = self._open.get(key, 0) + 1
         self._open_instances += 1
         self._open_bytes += len(batch.body)
 
     def on_executed(self, body: bytes, access: Access) -> None:
-        """An instance that was begun is executed, or has become a no-op: there is room at its keys."""
+        """Release the capacity of an instance that was executed or became a no-op."""
         limit = self._limit
         freed: list[Key] = []
         for key in _keys_of(access):
@@ -113,7 +115,7 @@ class Intake:
             self._on_room(key)
 
     def set_strict(self, is_strict: bool) -> None:
-        """Begin less, or as usual."""
+        """Turn throttling on or off. Turning it off rechecks all parked commands."""
         if is_strict == self.is_strict:
             return
         self.is_strict = is_strict
@@ -122,7 +124,7 @@ class Intake:
                 self._on_room(key)
 
     def return_all(self) -> list[Batch]:
-        """Hand back everything that was not begun."""
+        """Remove and return all queued commands."""
         batches = [batch for batch, _ in self._ready]
         batches += [_batch(entries) for entries in self._parked.values()]
         self._ready.clear()
@@ -141,7 +143,7 @@ class Intake:
         return any(opened.get(key, 0) >= limit for key in _keys_of(access))
 
     def _take_ready(self) -> tuple[Batch, Access] | None:
-        """The next instance from what is ready; what must wait is parked."""
+        """Build an instance from the ready commands, parking those that are blocked."""
         batches, accesses = self._next_batches()
         batch = batches[0] if len(batches) == 1 else _concatenated(batches)
         access = joined(accesses)
@@ -150,8 +152,7 @@ class Intake:
         return self._without_the_held(batch, accesses)
 
     def _take_parked(self) -> tuple[Batch, Access] | None:
-        """The next instance from what waits at a key. The rest stays there: if all of it were looked at for each
-        instance, that would take time with the square of its length."""
+        """Build an instance from one key's backlog. The rest stays parked, since rescanning it would be quadratic."""
         place = next(iter(self._long))
         del self._long[place]
         if self._open.get(place, 0) >= self._limit:
@@ -160,8 +161,8 @@ class Intake:
         run = next(_runs(entries, self._limits.run_bytes))
         access = joined([entry.access for entry in run])
         if len(run) == len(entries) or self._is_full(access):
-            # The last run may have company. Or something in this one must wait at another key, and then all that its
-            # client has sent since must follow it there.
+            # The final run can be batched with other commands. If the run is blocked at another key, its clients' later
+            # commands must move there with it.
             self._release(place)
             return None
         del entries[: len(run)]
@@ -170,7 +171,7 @@ class Intake:
         return _batch(run), access
 
     def _next_batches(self) -> tuple[list[Batch], list[Access]]:
-        """What is ready, as much as one instance may hold."""
+        """Dequeue as many ready batches as fit in one instance."""
         batches: list[Batch] = []
         accesses: list[Access] = []
         size = 0
@@ -182,7 +183,7 @@ class Intake:
         return batches, accesses
 
     def _without_the_held(self, batch: Batch, accesses: list[Access]) -> tuple[Batch, Access] | None:
-        """Park the commands that must wait; return the others, if any."""
+        """Park the blocked commands and return the rest, or None if all are blocked."""
         limit, opened = self._limit, self._open
         free: list[Entry] = []
         for entry in _entries(batch, accesses):
@@ -190,7 +191,7 @@ class Intake:
             place = next((self._clients[key][0] for key in access.writes if key in self._clients), None)
             if place is None:
                 full = (key for key in _keys_of(access) if opened.get(key, 0) >= limit)
-                place = min(full, key=str, default=None)  # not the first: sets of strings have no order of their own
+                place = min(full, key=str, default=None)  # Set order is not deterministic.
             if place is None:
                 free.append(entry)
             else:
@@ -207,7 +208,7 @@ class Intake:
                 self._clients[key] = (where, count + 1)
 
     def _on_room(self, place: Key) -> None:
-        """Another instance may write this key, at which something waits."""
+        """Resume the commands parked at a key that has capacity again."""
         entries = self._parked[place]
         if len(next(_runs(entries, self._limits.run_bytes))) < len(entries):
             self._long[place] = None
@@ -215,7 +216,7 @@ class Intake:
             self._release(place)
 
     def _release(self, place: Key) -> None:
-        """What waits at a key is ready again, before all else."""
+        """Move the commands parked at a key to the front of the ready queue."""
         self._long.pop(place, None)
         entries = self._parked.pop(place)
         self._forget_clients(entries)
@@ -224,7 +225,7 @@ class Intake:
             self._ready.appendleft((_batch(run), accesses))
 
     def _forget_clients(self, entries: Sequence[Entry]) -> None:
-        """These commands wait no longer."""
+        """Decrement the per-client parked counts for `entries`."""
         for entry in entries:
             for key in entry.access.writes:
                 if isinstance(key, tuple):
@@ -236,8 +237,11 @@ class Intake:
 
 
 def _keys_of(access: Access) -> list[Key]:
-    """The keys at which an instance is counted: those that it writes. Reads depend on nothing but writes, and the order
-    of one client binds one column only, so neither makes a chain longer than the writes in it."""
+    """Return the written keys that count toward the per-key limit.
+
+    Reads depend only on writes, and session order constrains only one replica's log. Neither makes a chain longer than
+    the writes in it.
+    """
     keys = [key for key in access.writes if not isinstance(key, tuple)]
     if access.writes_all:
         keys.append(_ALL)
@@ -254,7 +258,7 @@ def _entries(batch: Batch, accesses: list[Access]) -> Iterator[Entry]:
 
 
 def _runs(entries: list[Entry], run_bytes: int) -> Iterator[list[Entry]]:
-    """Cut commands into what one instance may hold: `run_bytes`, or one request whatever its size."""
+    """Split entries into runs of at most `run_bytes`. An oversized entry gets a run of its own."""
     first = size = 0
     for index, entry in enumerate(entries):
         if index > first and size + len(entry.raw) > run_bytes:

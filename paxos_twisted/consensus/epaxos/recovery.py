@@ -1,18 +1,21 @@
-"""The recovery of one instance: what may be, or was, decided about it? [EP* Fig. 3; rules 69, 79]
+"""The state machine that recovers one instance. [EP* Fig. 3; rules 69, 79]
 
-    Prepare(b) to all ──> a majority Q has answered
-        somebody knows the decision ──────────────────────────────> it is that
-        the highest vote was accepted ────────────────────────────> Accept(b) the same
-        the owner is in Q: it has not committed, and cannot any more ──> Accept(b) a no-op
-        fewer than |Q| - e had pre-accepted it unchanged: no fast commit ──> Accept(b) a no-op
-        else it may have been committed with what the owner had sent ──> Validate(b) to Q
-            nobody knows anything that speaks against it ──────────> Accept(b) that
-            something that speaks against it is committed ─────────> Accept(b) a no-op
-            all outside Q would have had to vote, and one of them began what speaks against it ──> Accept(b) a no-op
-            else wait for what speaks against it, tell the others that we do, and decide when it is decided
+::
 
-Votes are compared by `vbal`, the ballot in which they were cast, never by the ballot that was joined since. The
-dependencies are those that the owner had sent, never the ones that this node happens to know.
+    Prepare(b) to all ──> a majority Q replies
+        a replica has the commit ───────────────────────────────────> adopt it
+        the highest-ballot vote is an accept ───────────────────────> Accept(b) that value
+        the command leader is in Q, so it can no longer commit ─────> Accept(b) a no-op
+        fewer than |Q| - e pre-accepted it unchanged ───────────────> Accept(b) a no-op
+        otherwise it may have taken the fast path ──────────────────> Validate(b) to Q
+            there are no conflicts ─────────────────────────────────> Accept(b) the initial value
+            a conflict is committed ────────────────────────────────> Accept(b) a no-op
+            the fast path needed all replicas outside Q,
+                and one of them proposed a conflict ────────────────> Accept(b) a no-op
+            otherwise broadcast Waiting, and decide once the conflicts commit
+
+Votes are compared by `vbal`, the ballot in which they were cast, and never by a ballot joined later. Validation uses
+the command leader's initial dependencies, and never those known to the recovering node.
 """
 
 from collections.abc import Container, Iterable
@@ -25,7 +28,7 @@ from paxos_twisted.consensus.epaxos.quorums import fast_quorum, slow_quorum
 
 
 class Phase(Enum):
-    """Where a recovery stands."""
+    """The phases of a recovery."""
 
     PREPARE = "prepare"
     VALIDATE = "validate"
@@ -35,7 +38,7 @@ class Phase(Enum):
 
 
 class Value:
-    """What is to be accepted."""
+    """A value to propose: commands and their attributes."""
 
     __slots__ = ("body", "count", "deps", "seq")
 
@@ -47,15 +50,17 @@ class Value:
 
 
 class Recovery:
-    """One node's attempt to recover one instance, in a ballot of its own.
+    """One attempt to recover an instance, in a ballot owned by this node.
 
     Args:
-        instance: what this node knows of it.
-        owner: the node that began it.
-        ballot: this attempt's ballot.
-        n: number of replicas.
-        owners: the node of each replica number.
-        noop: the value that does nothing.
+        instance: The local state of the instance.
+        command_leader: The ID of the node that proposed it.
+        ballot: The ballot of this attempt.
+        members: Node IDs by replica index.
+        noop: The value to propose if the commands cannot have been committed.
+        now_ms: The engine time.
+        timeout_ms: The initial retransmission timeout.
+        attempt: The initial retry count.
     """
 
     __slots__ = (
@@ -80,15 +85,15 @@ class Recovery:
         self.phase = Phase.PREPARE
         self.answers: dict[NodeId, PrepareReply] = {}
         self.quorum: tuple[NodeId, ...] = ()
-        """Q: who had answered when the phase ended."""
+        """The nodes that completed the Prepare phase (`Q` in the paper)."""
         self.votes = 0
-        """|R|: how many of Q had pre-accepted it unchanged."""
+        """The number of quorum members that pre-accepted the instance unchanged (`|R|` in the paper)."""
         self.candidate: PrepareReply | None = None
-        """One of R: the commands and what the owner had sent."""
+        """A reply from `RunT`, which carries the commands and their initial attributes."""
         self.blockers: dict[InstanceId, None] = {}
-        """I: what speaks against it and is not committed, as far as reported."""
+        """Conflicting instances that were reported as uncommitted (`I` in the paper)."""
         self.value: Value | None = None
-        """What was proposed in `ballot`; never changes."""
+        """The value proposed in `ballot`. It is set at most once."""
         self.noop = noop
         self.attempt = attempt
         self.wait_ms = wait_ms
@@ -102,11 +107,11 @@ class Recovery:
 
     @property
     def is_current(self) -> bool:
-        """This node has joined no higher ballot since."""
+        """Whether `ballot` is still the highest one that this node has joined."""
         return self.instance.bal == self.ballot
 
     def silent(self) -> tuple[NodeId, ...]:
-        """Who has not answered the newest question."""
+        """Return the nodes that have not replied in the current phase."""
         asked: Iterable[NodeId] = self.quorum if self.phase is Phase.VALIDATE else self._owners
         answered: Container[NodeId] = self.answers
         if self.phase is Phase.VALIDATE:
@@ -118,7 +123,7 @@ class Recovery:
     # Prepare
 
     def on_prepare_reply(self, reply: PrepareReply) -> bool:
-        """Take an answer; the own one when it is durable. Returns whether the phase has changed."""
+        """Record a durable promise and return whether the phase changed."""
         if reply.ballot != self.ballot or reply.sender in self.answers:
             return False
         if self.phase is Phase.PREPARE:
@@ -136,7 +141,7 @@ class Recovery:
         return False
 
     def _judge(self) -> None:
-        """Q is complete. [rule 69 b-e; a was answered with the decision]"""
+        """Choose the next phase from a quorum of replies. [rule 69 b-e; case a arrives as a Commit]"""
         self.quorum = tuple(sorted(self.answers))
         answers = [self.answers[node] for node in self.quorum]
         highest = max(answer.vbal for answer in answers)
@@ -166,7 +171,7 @@ class Recovery:
     # Validate
 
     def on_validate_reply(self, reply: ValidateReply) -> bool:
-        """Take a report; the own one when it is durable. Returns whether the phase has changed."""
+        """Record a durable validation result and return whether the phase changed."""
         if self.phase is not Phase.VALIDATE or reply.ballot != self.ballot or reply.sender not in self.quorum:
             return False
         self._reports[reply.sender] = reply
@@ -187,11 +192,11 @@ class Recovery:
     # Wait
 
     def on_blocker_committed(self, is_compatible: bool, all_committed: bool) -> bool:
-        """Something that spoke against it is decided. Returns whether the phase has changed.
+        """Handle the commit of a conflicting instance and return whether the phase changed.
 
         Args:
-            is_compatible: it is a no-op, or depends on this instance.
-            all_committed: so are all others of `blockers`, and they are compatible.
+            is_compatible: Whether the conflict became a no-op or depends on this instance.
+            all_committed: Whether all `blockers` are now committed and compatible.
         """
         if self.phase is not Phase.WAIT:
             return False
@@ -200,8 +205,10 @@ class Recovery:
         return all_committed and self._accept_candidate()
 
     def on_waiting(self, other: InstanceId, votes: int) -> bool:
-        """The recovery of `other` waits, too. If so many had pre-accepted that one unchanged, this one cannot have been
-        committed on the fast path. Returns whether the phase has changed."""
+        """Handle a blocked recovery of `other` and return whether the phase changed.
+
+        If enough replicas pre-accepted `other` unchanged, this instance cannot have taken the fast path.
+        """
         if self.phase is not Phase.WAIT or other not in self.blockers:
             return False
         f = self._n // 2
@@ -210,7 +217,7 @@ class Recovery:
     # Accept
 
     def on_accept_reply(self, sender: NodeId) -> bool:
-        """A vote in `ballot`; the own one when it is durable. Returns whether the value is decided by it."""
+        """Record a durable vote and return whether it completes a quorum."""
         if self.phase is not Phase.ACCEPT:
             return False
         self._accepts.add(sender)

@@ -1,5 +1,4 @@
-"""The recoveries that a replica drives: asks the questions of each `Recovery`, takes the answers, gives way to others.
-[EP* Fig. 3; rule 69]"""
+"""Messaging, retries and preemption for the recoveries that a replica leads. [EP* Fig. 3; rule 69]"""
 
 from collections.abc import Callable
 from random import Random
@@ -28,17 +27,23 @@ from paxos_twisted.consensus.events import InstanceRecovered, RecoveryStarted
 from paxos_twisted.protocol.command import NOOP
 
 ATTEMPTS_MAX = 6
-"""A recovery without an end after so many repetitions begins again, in a higher ballot."""
+"""Retransmissions after which a recovery that has not reached the Accept phase restarts in a higher ballot."""
 
 
 class Recoveries:
-    """All recoveries of one replica.
+    """Coordinator of a replica's active recoveries.
 
     Args:
-        node, members: this node, and the node of each replica number.
-        rng: jitter of back-offs.
-        counters: what happened, for metrics.
-        on_decided: called when a recovery has found the decision about an instance.
+        node: This node's ID.
+        members: Node IDs by replica index.
+        acceptor: The local acceptor.
+        journal: The writer for local votes.
+        outbox: The destination for messages and events.
+        overdue: The tracker that schedules new attempts.
+        settings: The engine settings.
+        rng: The source of backoff jitter and ballot offsets.
+        counters: Metric counters to update.
+        on_decided: Called when a recovery commits an instance.
     """
 
     def __init__(
@@ -59,7 +64,6 @@ class Recoveries:
         self.members = members
         self.others = tuple(member for member in members if member != node)
         self.open: dict[InstanceId, Recovery] = {}
-        """By instance."""
         self._acceptor = acceptor
         self._grid = acceptor.grid
         self._journal = journal
@@ -70,58 +74,57 @@ class Recoveries:
         self._counters = counters
         self._on_decided = on_decided
         self._leap = rng.getrandbits(24) if voice.is_silent else 0
-        """Ballots that we may have used and do not remember must not be used again: with a loss behind us we take one
-        somewhere in the next 16 million."""
-        self._ballot_hints: dict[InstanceId, int] = {}  # ballots that others have joined
-        self._waiting_votes: dict[InstanceId, int] = {}  # recoveries of others that wait, with their |R|
+        """A random offset that makes it unlikely that a ballot from a lost record is reused."""
+        self._ballot_hints: dict[InstanceId, int] = {}  # The highest ballots that peers have joined.
+        self._waiting_votes: dict[InstanceId, int] = {}  # |R| of the peers' blocked recoveries.
 
-    # What the replica tells
+    # Inputs
 
     def forget(self, instance: InstanceId) -> None:
-        """It is decided: there is nothing to recover."""
+        """Remove the recovery state of a committed instance."""
         self._waiting_votes.pop(instance, None)
         self._ballot_hints.pop(instance, None)
         self.open.pop(instance, None)
 
     def on_decided(self, instance: InstanceId) -> None:
-        """Whoever waits for it may go on."""
+        """Recheck the recoveries that a newly committed instance was blocking."""
         for recovery in list(self.open.values()):
             if instance in recovery.blockers:
                 self._check_blockers(recovery)
 
     def press_on(self) -> None:
-        """Repeat what was not answered in time."""
+        """Retransmit the requests that have timed out."""
         now_ms = self._acceptor.now_ms
         for recovery in [one for one in self.open.values() if now_ms >= one.deadline_ms]:
             self._repeat(recovery)
 
     def defer(self, instance: InstanceId, ballot: int) -> None:
-        """Somebody else recovers the instance: do not get in the way."""
+        """Abort the local recovery of an instance if `ballot` is higher than its own."""
         recovery = self.open.get(instance)
         if recovery is not None and recovery.ballot < ballot:
             self._give_up(recovery)
 
     def on_preempted(self, hint: Preempted) -> None:
-        """A hint: a ballot of ours cannot win any more."""
+        """Abort a recovery whose ballot a peer has rejected."""
         recovery = self.open.get((hint.replica, hint.slot))
         if recovery is not None and recovery.ballot == hint.ballot < hint.joined:
             self._give_up(recovery)
             self.see_ballot(hint)
 
     def on_accept_reply(self, reply: AcceptReply) -> None:
-        """A vote for a value that we have found."""
+        """Count a vote for a recovered value."""
         recovery = self.open.get((reply.replica, reply.slot))
         if recovery is not None and recovery.ballot == reply.ballot and recovery.on_accept_reply(reply.sender):
             self._continue(recovery)
 
     def see_ballot(self, hint: Preempted) -> None:
-        """Somebody has joined this ballot: aim above it, later."""
+        """Remember a peer's ballot so that the next attempt exceeds it, and back off."""
         instance = self._grid.at(hint.replica, hint.slot, self._acceptor.now_ms)
         self._ballot_hints[instance.id] = max(self._ballot_hints.get(instance.id, 0), hint.joined)
         self._watch.postpone(instance.id, self._acceptor.now_ms + self._back_off(1))
 
     def begin(self, instance: Instance, attempt: int = 0) -> None:
-        """Take a ballot of our own, above all that we know of, and ask everybody. [rule 69]"""
+        """Start a recovery by broadcasting a Prepare with a ballot higher than any seen. [rule 69]"""
         known = max(instance.bal, self._ballot_hints.get(instance.id, 0))
         ballot = (known // ROUND_STRIDE + 1 + self._leap) * ROUND_STRIDE + self.node
         noop = Value(NOOP, 1, (NO_SLOT,) * len(self.members), 0)
@@ -146,7 +149,7 @@ class Recoveries:
         self._voice.when_durable(self.on_prepare_reply, own)
 
     def on_prepare_reply(self, reply: PrepareReply) -> None:
-        """What somebody knows of an instance."""
+        """Pass a promise to the matching recovery, or abort the recovery if it was preempted."""
         recovery = self.open.get((reply.replica, reply.slot))
         if recovery is None or recovery.ballot != reply.ballot:
             return
@@ -156,7 +159,7 @@ class Recoveries:
             self._continue(recovery)
 
     def on_validate_reply(self, reply: ValidateReply) -> None:
-        """What speaks against an instance, as far as somebody knows."""
+        """Pass a validation result to the matching recovery, or abort the recovery if it was preempted."""
         recovery = self.open.get((reply.replica, reply.slot))
         if recovery is None or recovery.ballot != reply.ballot:
             return
@@ -166,7 +169,7 @@ class Recoveries:
             self._continue(recovery)
 
     def on_waiting(self, waiting: Waiting) -> None:
-        """Somebody else's recovery waits for what speaks against its instance."""
+        """Record that a peer's recovery is blocked, which may unblock local recoveries."""
         here = (waiting.replica, waiting.slot)
         if self._grid.is_committed(*here):
             return
@@ -176,7 +179,7 @@ class Recoveries:
                 self._continue(recovery)
 
     def _continue(self, recovery: Recovery) -> None:
-        """The phase has changed: ask the next question."""
+        """Send the messages for the phase that a recovery has just entered."""
         instance = recovery.instance
         replica, slot = instance.id
         recovery.deadline_ms = self._acceptor.now_ms + recovery.wait_ms
@@ -190,7 +193,7 @@ class Recoveries:
                     self._voice.when_durable(self.on_validate_reply, own)
             case Phase.WAIT:
                 self._voice.send(self.others, Waiting(self.node, replica, slot, recovery.votes))
-                for other_replica, other_slot in recovery.blockers:  # they must be decided, too
+                for other_replica, other_slot in recovery.blockers:  # Make gap repair pick up the blockers.
                     column = self._grid.columns[other_replica]
                     column.top = max(column.top, other_slot)
                 self._check_blockers(recovery)
@@ -244,7 +247,7 @@ class Recoveries:
             self._on_decided(instance)
 
     def _check_blockers(self, recovery: Recovery) -> None:
-        """Something that a recovery waits for may be decided."""
+        """Advance a waiting recovery if its blockers have committed."""
         here = recovery.instance.id
         if recovery.phase is not Phase.WAIT or not recovery.is_current:
             return
@@ -252,7 +255,7 @@ class Recoveries:
         for replica, slot in recovery.blockers:
             blocker = self._grid.get(replica, slot)
             if blocker is None or blocker.status < COMMITTED:
-                # An executed one that is forgotten here was executed without this instance, or this one would be, too.
+                # A compacted blocker was executed before this instance, so it cannot depend on it.
                 if self._grid.is_executed(replica, slot) and recovery.on_blocker_committed(False, False):
                     self._continue(recovery)
                     return
@@ -265,7 +268,7 @@ class Recoveries:
             self._continue(recovery)
 
     def _repeat(self, recovery: Recovery) -> None:
-        """A question was not answered in time: ask again; after a few times begin anew, with other answers."""
+        """Resend the current request with backoff, or abort if the recovery is preempted or out of attempts."""
         recovery.wait_ms = min(2 * recovery.wait_ms, self._settings.delay_ms)
         recovery.deadline_ms = self._acceptor.now_ms + recovery.wait_ms
         recovery.attempt += 1
@@ -287,7 +290,7 @@ class Recoveries:
             self._voice.send(silent, self._accept(recovery))
 
     def _give_up(self, recovery: Recovery) -> None:
-        """Leave the instance alone for a while. Whatever was accepted stays accepted."""
+        """Abandon a recovery and back off. Votes that were already cast remain valid."""
         here = recovery.instance.id
         if self.open.get(here) is recovery:
             del self.open[here]

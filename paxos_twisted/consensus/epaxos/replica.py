@@ -1,6 +1,6 @@
-"""The EPaxos engine: command leader, acceptor, recovery and execution, joined behind the engine contract.
+"""The EPaxos engine, which combines the command leader, acceptor, recovery and execution components.
 
-`docs/engines.md` has the picture, `docs/protocol-rules.md` the rules that comments cite.
+The rules cited in comments are listed in `docs/protocol-rules.md`.
 """
 
 from collections.abc import Sequence
@@ -58,19 +58,22 @@ from paxos_twisted.statemachine.application import Application
 
 
 class EPaxos(Member):
-    """One replica of EPaxos. See `paxos_twisted.consensus.engine.Engine` for the contract.
+    """An EPaxos replica, which implements `Engine` and `PartialOrderEngine`.
 
     Args:
-        node: this node.
-        members: all nodes, this one included. Replica number i is the i-th of them, sorted.
-        settings: the cluster's settings.
-        rng: jitter of back-offs; nothing else is random.
-        entries, lost, snapshot, applied: what the storage recovered, see `paxos_twisted.consensus.epaxos.restore`.
-        application: says what commands touch.
-        part: the engine's part of the snapshot (`ReplicatedState.engine_part`); empty when there is none.
+        node: This node's ID.
+        members: The IDs of all members. A replica's index is its position in sorted order.
+        settings: The cluster's engine settings.
+        rng: The engine's only source of randomness.
+        entries: The readable log records, in order.
+        lost: The headers of corrupt records.
+        snapshot: The position of the durable snapshot, or `NO_SLOT`.
+        applied: The position of the loaded state. It differs from `snapshot` if the snapshot is unreadable.
+        application: The application that supplies command footprints.
+        engine_state: The engine state from the snapshot, or empty if there is none.
 
     Raises:
-        LogDamaged: something is lost that this replica had answered to others.
+        LogCorruptError: Votes are lost in a single-node cluster, or logged commands cannot be decoded.
     """
 
     name = "epaxos"
@@ -78,7 +81,7 @@ class EPaxos(Member):
     settings: Settings
     round: Round = NO_ROUND
     lead: Lead | None = None
-    """Nobody leads: reads are commands like others."""
+    """Always None. EPaxos has no leader, so reads are replicated like other commands."""
 
     def __init__(
         self,
@@ -96,7 +99,7 @@ class EPaxos(Member):
     ) -> None:
         lost_votes = check_usable(lost, snapshot, applied, len(members))
         self.counters: dict[str, int] = dict.fromkeys(COUNTERS, 0)
-        """What happened since the start, for metrics."""
+        """Event counts since startup, for metrics."""
         self.voice = Voice(self.counters, is_silent=bool(lost_votes))
         super().__init__(node, members, settings, self.voice)
         self.n = len(self.members)
@@ -112,7 +115,7 @@ class EPaxos(Member):
         self.gossip = Gossip(self.others, self.grid, self.index)
         self.watch = Watch(self.grid, self.gossip, self.members, self.me, settings)
         self.silence = Silence(node, self.others, rng.getrandbits(53)) if lost_votes else None
-        """Until nothing of what this replica has lost matters any more, it says nothing."""
+        """The corruption recovery state while the replica abstains because of lost votes, and None otherwise."""
 
         self._serve_from_ms = 0
         self._was_serving = False
@@ -139,16 +142,16 @@ class EPaxos(Member):
         for instance in ready:
             self.executor.on_committed(instance)
 
-    # What others may ask
+    # Properties
 
     @property
     def leader(self) -> NodeId:
-        """Every replica that can serve clients names itself: nobody is sent elsewhere. NO_NODE when it cannot."""
+        """This node's ID while it can serve clients, and `NO_NODE` otherwise."""
         return self.node if self.is_serving else NO_NODE
 
     @property
     def is_serving(self) -> bool:
-        """A majority is connected, this replica has caught up, its disk works, and it was not told to be quiet."""
+        """Whether the replica is caught up, connected to a majority, able to write and not recently resigned."""
         return (
             self.heartbeats.is_caught_up
             and self.silence is None
@@ -160,22 +163,22 @@ class EPaxos(Member):
 
     @property
     def takes_commands(self) -> bool:
-        """Commands given to `on_propose` now are proposed."""
+        """Whether this replica currently accepts proposals."""
         return self.is_serving
 
     @property
     def waiting(self) -> int:
-        """Commands queued here, or begun here and not executed."""
+        """The number of locally proposed commands that are not yet executed."""
         return self.owner.waiting
 
     @property
     def adu(self) -> Slot:
-        """Position of the last command that was given out."""
+        """The position of the last executed command."""
         return self.journal.position
 
     @property
     def lack(self) -> str:
-        """As in the contract."""
+        """The reason this replica has not caught up, or "" if it has."""
         if self.silence is not None:
             return "this node has lost votes, and keeps silent until all others have executed what it was asked about"
         if self.missing.gone:
@@ -185,7 +188,7 @@ class EPaxos(Member):
     # Inputs
 
     def on_message(self, src: NodeId, message: Message) -> None:
-        """Take a message from peer `src`; `message.sender` was checked against the connection."""
+        """Dispatch a message from peer `src`. The transport has already verified `message.sender`."""
         if isinstance(message, Heartbeat):
             self.heartbeats.on_heartbeat(message)
         elif isinstance(message, HeartbeatReply):
@@ -229,7 +232,7 @@ class EPaxos(Member):
                 assert_never(message)
 
     def on_propose(self, batch: Batch) -> None:
-        """Begin an instance with these commands, or queue them."""
+        """Queue a batch for proposal, or reject it if the replica is overloaded or not serving."""
         owner = self.owner
         if self.is_serving and owner.waiting + batch.count <= self.limits.proposals:
             owner.intake.add(batch)
@@ -238,7 +241,7 @@ class EPaxos(Member):
             self.refuse(batch)
 
     def on_tick(self, now_ms: int) -> None:
-        """Time goes on."""
+        """Advance the clock and run the heartbeat, retransmission and repair timers."""
         self.pass_time(now_ms)
         self.acceptor.now_ms = self.now_ms
         if self.is_beat():
@@ -252,12 +255,13 @@ class EPaxos(Member):
         self.heartbeats.look_where_others_are()
 
     def on_link(self, node: NodeId, state: LinkState) -> None:
-        """The transport saw the connection to `node` change."""
+        """Handle a change in the connection to `node`."""
         super().on_link(node, state)
         if state is LinkState.UP:
             self.owner.choice.on_connected(node)
             if node in self.failure_detector.suspected:
-                # It has come back, and may begin instances before it has answered us: those are not left behind.
+                # The peer may propose before its first heartbeat reply arrives. Do not recover those instances
+                # prematurely.
                 self.watch.on_suspected(node, self.now_ms + self.settings.answer_ms)
             return
         if self.disk is not DiskState.FULL:
@@ -266,25 +270,25 @@ class EPaxos(Member):
             self.check_serving()
 
     def on_disk(self, state: DiskState) -> None:
-        """A full disk: vote for nothing, begin nothing; heartbeats and answers go on."""
+        """Update the disk state. A replica with a full disk stops voting and proposing, but still serves catch-up."""
         self.disk = state
         self.check_serving()
 
     def begin_under(self, leader: NodeId) -> None:
-        """Nobody leads."""
+        """Do nothing, because EPaxos has no leader."""
 
     def resign(self, cause: str) -> None:
-        """Take no commands for two detector delays: clients go to other replicas."""
+        """Reject proposals for two failure detector timeouts, so that clients move to other replicas."""
         del cause
         self._serve_from_ms = self.now_ms + 2 * self.failure_detector.delay_ms
         self.check_serving()
 
     def on_snapshot(self, slot: Slot) -> None:
-        """The node's own snapshot of `slot` is durable: forget what it covers and nobody is likely to need."""
+        """Compact the log now that the local snapshot at `slot` is durable."""
         self.journal.on_snapshot(slot)
 
     def on_installed(self, slot: Slot, part: bytes = b"") -> None:
-        """The state of a peer, with everything that was executed here, was installed and is durable."""
+        """Resume from a peer's durable snapshot, which covers everything executed locally."""
         decoded = decode_part(part, self.n)
         if slot > self.journal.position:
             self.journal.position = slot
@@ -298,38 +302,38 @@ class EPaxos(Member):
     # Snapshots
 
     def snapshot_part(self) -> bytes:
-        """What belongs into a snapshot of the state after the last `take_output`."""
+        """Serialize the executed set and conflict index as of the last `take_output`."""
         self.journal.begin_snapshot()
         return encode_part(self.grid, self.index)
 
     def accepts_snapshot(self, part: bytes) -> bool:
-        """Whether a peer's snapshot covers everything that was given out here."""
+        """Return whether a peer's snapshot is valid and covers everything executed locally."""
         try:
             return decode_part(part, self.n).executed.covers(executed_of(self.grid))
         except ValueError:
             return False
 
     def coverage(self) -> str:
-        """Names the set of commands that were given out."""
+        """Return a hash of the set of executed instances."""
         return self.applied.coverage()
 
-    # Ballots of others
+    # Preemption
 
     def defer(self, instance: InstanceId, ballot: int) -> None:
-        """Somebody else recovers the instance: do not get in the way."""
+        """Stop working on an instance that a peer is recovering in `ballot`."""
         self.recoveries.defer(instance, ballot)
         if instance[0] == self.me:
             self.owner.proposals.pop(instance[1], None)
         self.watch.postpone(instance, self.now_ms + self.settings.recover_ms)
 
     def _on_preempted(self, hint: Preempted) -> None:
-        """A hint: our ballot cannot win any more."""
+        """Abandon a proposal or recovery whose ballot a peer has rejected."""
         if hint.ballot:
             self.recoveries.on_preempted(hint)
         elif hint.replica == self.me and self.owner.proposals.pop(hint.slot, None) is not None:
             self.recoveries.see_ballot(hint)
 
-    # Decisions
+    # Commits
 
     def _on_commit(self, commit: Commit) -> None:
         if self.disk is DiskState.FULL:
@@ -341,7 +345,7 @@ class EPaxos(Member):
             self.missing.on_answer(commit)
 
     def on_decided(self, instance: Instance, *, is_written: bool = False) -> None:
-        """An instance is committed: it may run, and others may go on."""
+        """Schedule a committed instance for execution and notify the components that track it."""
         here = instance.id
         if not is_written:
             self.journal.on_decided(instance)
@@ -358,33 +362,33 @@ class EPaxos(Member):
     # Heartbeats
 
     def heartbeat(self) -> Heartbeat:
-        """Are you there? This is how far I am."""
+        """Build a heartbeat with this replica's progress vectors."""
         return self.heartbeats.own()
 
     def on_sign_of_life(self, node: NodeId) -> None:
-        """`node` has answered."""
+        """Record a reply from `node`."""
         self.heartbeats.heard.add(node)
         super().on_sign_of_life(node)
 
     def on_restored(self, restored: Restored) -> None:
-        """A suspected node is heard again."""
+        """Stop expediting recovery for a peer that is no longer suspected."""
         super().on_restored(restored)
         self.watch.on_restored(restored.node)
 
     def on_suspected(self, suspicion: Suspected) -> None:
-        """A node is not heard any more: finish what it has left open."""
+        """Schedule recovery of a suspected peer's uncommitted instances."""
         super().on_suspected(suspicion)
         self.heartbeats.on_suspected(suspicion.node)
         self.watch.on_suspected(suspicion.node, self.now_ms)
         self.missing.look_soon()
 
     def fall_behind(self) -> None:
-        """This replica needs a snapshot."""
+        """Stop serving clients until the replica has caught up again."""
         self.heartbeats.is_caught_up = False
         self.check_serving()
 
     def check_serving(self) -> None:
-        """A replica that cannot serve any more tells its clients so: they go elsewhere."""
+        """Return the pending commands if the replica has just stopped serving, so that clients can retry elsewhere."""
         is_serving = self.is_serving
         if self._was_serving and not is_serving:
             self.owner.hand_back("disk-full" if self.disk is DiskState.FULL else "not-leader")
@@ -393,22 +397,22 @@ class EPaxos(Member):
     # Output
 
     def take_output(self, *, at_once: bool = False) -> Output:
-        """Drain."""
+        """Execute committed instances, start queued proposals and return the pending output."""
         self.voice.hear_self()
         self.applied.run()
         self.owner.pump()
         self.journal.write_decisions()
         return self.voice.take(self.now_ms)
 
-    # For people and tests
+    # Diagnostics
 
     @property
     def own_open(self) -> int:
-        """Instances that were begun here and are not executed."""
+        """The number of local instances that are started but not yet executed."""
         return len(self.owner.begun)
 
     def status(self) -> dict[str, Any]:
-        """What is open and how the others are, for /status."""
+        """Return the engine's `/status` fields."""
         return {
             "role": "replica",
             "round": -1,
@@ -427,11 +431,11 @@ class EPaxos(Member):
         }
 
     def status_of(self, node: NodeId) -> dict[str, Any]:
-        """And what it has executed."""
+        """Return the `/status` fields for one peer, including its executed vector."""
         return super().status_of(node) | {"executed": list(self.gossip.executed[node])}
 
     def check_invariants(self) -> None:
-        """What must hold between any two inputs."""
+        """Assert the invariants that hold between inputs."""
         assert not self.acceptor.changed
         self.owner.check_invariants()
         self.grid.check_invariants()

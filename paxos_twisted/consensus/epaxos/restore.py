@@ -1,8 +1,7 @@
-"""What a replica knows after a restart: its log read back into instances.
+"""Reconstruction of the instance space from the log after a restart.
 
-A replica that has lost a vote, or a ballot that it joined, must not go on as if it had never been: it could vote a
-second time, otherwise. It keeps silent until that cannot matter any more, see `silence`. Decisions can be lost: others
-know them, too.
+A replica that has lost a vote or promise could contradict it, so it must abstain as described in `corruption_recovery`.
+Lost commits are harmless, because peers can resend them.
 """
 
 from collections.abc import Sequence
@@ -17,13 +16,10 @@ from paxos_twisted.consensus.records import Cell, Decisions, Header, LogRecord, 
 
 
 def check_usable(lost: Sequence[Header], snapshot: Slot, applied: Slot, n: int) -> int:
-    """Check that nothing is lost that cannot be had from others.
-
-    Returns:
-        How many records are lost in which this replica had written down what it answered.
+    """Count the lost records that held votes or promises. An unreadable snapshot counts as one.
 
     Raises:
-        LogDamaged: with a sentence for people.
+        LogCorruptError: Votes are lost and the cluster has no other replica.
     """
     votes = sum(header.count > 0 for header in lost) + (snapshot != applied)
     if votes and n == 1:
@@ -32,10 +28,10 @@ def check_usable(lost: Sequence[Header], snapshot: Slot, applied: Slot, n: int) 
 
 
 def restore(acceptor: Acceptor, entries: Sequence[LogRecord], part: Part | None) -> list[Instance]:
-    """Fill the (empty) grid and index of `acceptor` from the log.
+    """Populate the acceptor's empty instance space and conflict index from the snapshot and log.
 
     Returns:
-        The instances that are committed and not executed.
+        The instances that are committed but not executed.
     """
     grid, index = acceptor.grid, acceptor.index
     if part is not None:
@@ -60,12 +56,12 @@ def restore(acceptor: Acceptor, entries: Sequence[LogRecord], part: Part | None)
     ready: list[Instance] = []
     for instance in list(grid):
         if instance.status > NONE and not instance.body and not instance.is_noop:
-            # The record with its commands is lost. What else we know of it is of no use: others will tell.
+            # The record with the commands is lost, so drop the instance and fetch it from a peer.
             del grid.columns[instance.replica].cells[instance.slot]
         elif grid.is_executed(instance.replica, instance.slot):
             if instance.status == COMMITTED and (instance.body or instance.is_noop):
                 instance.status = EXECUTED
-            else:  # the snapshot has it, but what was decided about it does not stand here
+            else:  # The snapshot covers the instance, but its commit is not in the log.
                 del grid.columns[instance.replica].cells[instance.slot]
         else:
             index.add(instance.replica, instance.slot, max(instance.seq, instance.init_seq), instance.access)
@@ -79,7 +75,7 @@ def restore(acceptor: Acceptor, entries: Sequence[LogRecord], part: Part | None)
 
 
 def as_decided(entries: Sequence[LogRecord]) -> Decisions:
-    """What the log says of each instance last, as if that had been decided. See `EngineKind.as_decided`."""
+    """Build a record that commits the latest vote of every uncommitted instance, for forced recovery."""
     cells = {(entry.replica, entry.slot): entry for entry in entries if isinstance(entry, Cell)}
     known = (cell for cell in cells.values() if NONE < cell.status < COMMITTED)
     return Decisions(NO_SLOT, tuple((cell.replica, cell.slot, cell.seq, cell.is_noop, cell.deps) for cell in known))

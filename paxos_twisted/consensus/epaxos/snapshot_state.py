@@ -1,4 +1,4 @@
-"""The engine's part of a snapshot: which instances are in the state, and what a later instance must depend on."""
+"""The EPaxos state stored in a snapshot: the executed set and the conflict index."""
 
 from collections.abc import Iterable
 
@@ -11,24 +11,24 @@ from paxos_twisted.consensus.epaxos.messages import Deps
 
 
 class Executed(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A set of executed instances. What interferes with nothing does not wait, so a column may have holes."""
+    """A set of executed instances. It can have gaps, because non-interfering instances execute out of order."""
 
     prefix: tuple[Slot, ...]
-    """Per column: everything up to here."""
+    """The end of each log's contiguous executed prefix."""
     above: tuple[tuple[Slot, ...], ...]
-    """Per column: further slots, ascending."""
+    """Each log's executed slots after the prefix, in ascending order."""
 
     @property
     def highest(self) -> Deps:
-        """Per column the highest slot."""
+        """The highest executed slot in each log."""
         return tuple(above[-1] if above else prefix for prefix, above in zip(self.prefix, self.above, strict=True))
 
     def holds(self, replica: int, slot: Slot) -> bool:
-        """Whether an instance is in the set."""
+        """Return whether the instance is in the set."""
         return slot <= self.prefix[replica] or slot in self.above[replica]
 
     def covers(self, other: "Executed") -> bool:
-        """Whether all of `other` is in this set."""
+        """Return whether this set is a superset of `other`."""
         return all(
             other_prefix <= prefix or set(range(prefix + 1, other_prefix + 1)) <= set(above)
             for prefix, above, other_prefix in zip(self.prefix, self.above, other.prefix, strict=True)
@@ -36,11 +36,11 @@ class Executed(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class Part(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """What stands in the snapshot beside the state."""
+    """The engine state that accompanies the application state in a snapshot."""
 
     executed: Executed
     highest: tuple[Slot, ...]
-    """Per column the highest slot heard of: the owner goes on above it."""
+    """The highest slot seen in each log. Its command leader resumes after that slot."""
     index: SavedIndex
 
 
@@ -49,25 +49,25 @@ _decoder = msgspec.msgpack.Decoder(Part)
 
 
 def executed_of(grid: Grid) -> Executed:
-    """The executed set, as it is now."""
+    """Return the current set of executed instances."""
     return Executed(grid.executed, tuple(tuple(sorted(column.above)) for column in grid.columns))
 
 
 def nothing(n: int) -> Executed:
-    """The empty set, for `n` columns."""
+    """Return an empty set for `n` replicas."""
     return Executed((-1,) * n, ((),) * n)
 
 
 def encode_part(grid: Grid, index: ConflictIndex) -> bytes:
-    """The part that belongs to the state as it is now."""
+    """Serialize the current engine state."""
     return _encoder.encode(Part(executed_of(grid), grid.highest, index.saved()))
 
 
 def inherited(n: int) -> Part:
-    """Of a state that is older than all instances: it came from a backup, or from the epoch before.
+    """Build the engine state for data that comes from a backup or the previous epoch.
 
-    It counts as slot 0 of each column, on which all instances depend. So a replica that loses the snapshot lacks
-    something, and does not begin with an empty state.
+    The data counts as slot 0 of every log, and all instances depend on it. A replica that loses the snapshot therefore
+    detects a gap instead of starting from an empty state.
     """
     start = (0,) * n
     index = ConflictIndex(n)
@@ -76,10 +76,10 @@ def inherited(n: int) -> Part:
 
 
 def decode_part(part: bytes, n: int) -> Part:
-    """The opposite. Without any part the state is `inherited`.
+    """Deserialize the engine state. Empty `data` yields `inherited_snapshot_state`.
 
     Raises:
-        ValueError: it is none, or of a cluster of another size.
+        ValueError: The data is malformed or is not for `n` replicas.
     """
     if not part:
         return inherited(n)

@@ -1,13 +1,13 @@
-"""Who leads: how a node comes to it, what it does then, and how it stops.
+"""The Multi-Paxos leader role: election, phase 1, proposing and stepping down.
 
-    nobody leads ── campaign, won ──> phase 1 ── a majority promises ──> leader
-         ^                               │                                  │
-         └──── silence, another leads ───┴──────────── step down ───────────┘
+::
 
-The first leader of an epoch is named by the seal, and needs neither a campaign nor phase 1.
+    follower ── pre-vote won ──> candidate (phase 1) ── quorum of promises ──> leader
+       ^                              │                                          │
+       └──── timeout or preemption ───┴───────────────── step down ──────────────┘
 
-Two policies say who should try: `sticky` (the default) and the lab's `monarch`, see
-`paxos_twisted.consensus.detectors`.
+The reconfiguration command designates the first leader of an epoch, which skips both the pre-vote and phase 1. After
+that, `StickyElection` (the default) or `MonarchicalDetector` determines which node runs for leader.
 """
 
 from random import Random
@@ -43,13 +43,13 @@ if TYPE_CHECKING:
     from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 
 BEHIND_SLOTS = 256
-"""A node that knows of more decided slots than this beyond its own lets others campaign first."""
+"""A node that lags by more than this many decided slots lets its peers campaign first."""
 
 FOLLOWER, CANDIDATE, LEADER = "follower", "candidate", "leader"
 
 
 class Leading:
-    """The part of one replica that leads, or would."""
+    """The component that manages a replica's transitions between follower, candidate and leader."""
 
     def __init__(self, replica: "MultiPaxos", rng: Random) -> None:
         settings, others = replica.settings, replica.others
@@ -67,33 +67,33 @@ class Leading:
         self._rng = rng
         self._phase1_deadline_ms = 0
         self._phase1_failures = 0
-        self._progress_ms = 0  # the last decision or first proposal, for re-sending
+        self._progress_ms = 0  # Start of the retransmission timer: the last decision or the first proposal.
         self._resend_ms = settings.phase2_ms
         self._filling = False
         self._electable_from_ms = 0
         self._patient_until_ms = 0
         self._round_hint: Round = NO_ROUND
-        self._is_named = False  # as the first leader
-        self._told = NO_SLOT  # the peers were told that every slot up to here is decided
+        self._is_named = False
+        self._told = NO_SLOT
 
     @property
     def leader(self) -> NodeId:
-        """Whom this node follows, itself included."""
+        """The current leader, which may be this node, or `NO_NODE`."""
         if self.role == LEADER:
             return self.replica.node
         return self.sticky.leader if self.monarch is None else self.monarch.leader
 
-    # What happens around us
+    # Inputs
 
     def start(self) -> None:
-        """The clock runs."""
+        """Start the first election when the first tick arrives."""
         if self.monarch is None:
             self.sticky.lose(0, self.replica.members)
         elif self.monarch.leader == self.replica.node:
             self._start_phase1()
 
     def begin_under(self, leader: NodeId) -> None:
-        """The seal has named `leader`. It may be silent as long as any leader; then there is an election."""
+        """Accept `leader` as the epoch's first leader. An election follows if it does not make contact in time."""
         if self.monarch is not None:
             return
         self._is_named = leader == self.replica.node
@@ -103,8 +103,10 @@ class Leading:
             self.sticky.make_way(self.replica.now_ms, self.replica.settings.delay_ms)
 
     def _lead_if_named(self) -> None:
-        """Lead in the lowest round of all, once a majority listens. Nothing is written: after a restart this node is
-        not told again that it was named, so it uses this round once. [rule 33]"""
+        """Lead in the lowest round, if this is the initial leader and a quorum is connected. [rule 33]
+
+        Nothing needs to be persisted. The designation does not survive a restart, so the round is used only once.
+        """
         replica = self.replica
         if not self._is_named or len(replica.links_up) + 1 < replica.quorum_size:
             return
@@ -116,7 +118,7 @@ class Leading:
             self._lead()
 
     def on_tick(self) -> None:
-        """Lead on, or see whether somebody does."""
+        """Run the timers of the current role."""
         now_ms = self.replica.now_ms
         if self.role == LEADER:
             self._lead_on()
@@ -133,12 +135,12 @@ class Leading:
             self._start_phase1()
 
     def on_link(self, node: NodeId, state: LinkState) -> None:
-        """The connection to `node` has changed, and the replica knows it."""
+        """Handle a connection change that the replica has already recorded."""
         if state is LinkState.UP:
             self._lead_if_named()
             connected = len(self.replica.links_up) + 1
             if connected == self.replica.quorum_size and self.leader == NO_NODE and self.role == FOLLOWER:
-                # A campaign makes sense only now. For the first leader of a log nobody waits for those who are away.
+                # A quorum has just become reachable. In the first election, do not wait for suspected nodes.
                 is_first = self.sticky.leader_rnd == NO_ROUND
                 rivals = self.replica.failure_detector.connected() if is_first else self.replica.members
                 self.sticky.lose(self.replica.now_ms, rivals)
@@ -155,22 +157,22 @@ class Leading:
             self._replace_leader("suspect")
 
     def on_disk(self) -> None:
-        """The disk has become full, or has room again."""
-        # A leader first hears whether the others have space: all may share one disk, or be filled by the same load.
+        """Handle the disk becoming full or regaining free space."""
+        # Wait for the peers' disk status before resigning, since they may share this disk or be full as well.
         self._patient_until_ms = self.replica.now_ms + 2 * self.replica.settings.heartbeat_ms
         if self.replica.disk is DiskState.FULL and (self.role != LEADER or self.monarch is not None):
             self.step_down("disk-full")
 
     def resign(self, cause: str) -> None:
-        """Give up leadership, if held, and do not seek it for two detector delays."""
+        """Step down and do not campaign for two failure detector timeouts."""
         self._electable_from_ms = self.replica.now_ms + 2 * self.replica.failure_detector.delay_ms
         if self.role != FOLLOWER:
             self.step_down(cause)
 
-    # Campaigns: sticky policy
+    # Sticky policy
 
     def follow(self, leader: NodeId, rnd: Round) -> None:
-        """`leader` was heard leading in `rnd`."""
+        """Record contact from the leader of `rnd`."""
         if self.sticky.follow(leader, rnd, self.replica.now_ms):
             self.outbox.out.events.append(LeaderChanged(leader, rnd, "round"))
 
@@ -204,10 +206,10 @@ class Leading:
             self.outbox.out.events.append(CampaignStarted())
             self.outbox.send(replica.others, self.sticky.ask(replica.now_ms, replica.adu))
             if self.sticky.is_won():
-                self._start_phase1()  # a cluster of one
+                self._start_phase1()  # Single-node cluster.
 
     def on_ask_follow(self, ask: AskFollow) -> None:
-        """Somebody campaigns."""
+        """Grant a pre-vote unless another leader is live, the candidate is too far behind or this node cannot vote."""
         replica = self.replica
         replica.catch_up.note(ask.sender, ask.adu)
         busy = self.role != FOLLOWER or self._hears_other_than(ask.sender)
@@ -221,7 +223,7 @@ class Leading:
         self.outbox.send((ask.sender,), answer)
 
     def on_would_follow(self, answer: WouldFollow) -> None:
-        """An answer to our campaign."""
+        """Count a pre-vote reply and start phase 1 on a majority."""
         self.replica.catch_up.note(answer.sender, answer.adu)
         if self.role != FOLLOWER or self.monarch is not None:
             return
@@ -231,13 +233,16 @@ class Leading:
             self.sticky.fail(self.replica.now_ms, self.replica.settings.delay_ms)
 
     def on_resign(self, resign: Resign) -> None:
-        """A leader has stepped down."""
+        """Start an election if the current leader has resigned."""
         if self.monarch is None and resign.sender == self.sticky.leader and resign.rnd >= self.sticky.leader_rnd:
             self._replace_leader("handover")
 
     def on_prepare(self, prepare: Prepare) -> None:
-        """Promise, unless it is better to ignore it, which an acceptor may always do: because this node hears a working
-        leader, or would have to list what the candidate can learn more cheaply by catching up."""
+        """Reply to a Prepare with a durable promise or a rejection.
+
+        An acceptor may always decline to promise. This one does so while another leader is live, and when the candidate
+        is so far behind that catching up is cheaper than a large promise.
+        """
         replica, acceptor = self.replica, self.replica.acceptor
         if replica.disk is DiskState.FULL:
             return
@@ -254,13 +259,12 @@ class Leading:
         self.outbox.send_after((prepare.sender,), promise)
 
     def _hears_other_than(self, candidate: NodeId) -> bool:
-        """This node hears a working leader, which is not `candidate`."""
         return self.sticky.leader != candidate and self.sticky.is_working(
             self.replica.now_ms, self.replica.failure_detector.delay_ms
         )
 
     def _is_far_behind(self, slot: Slot) -> bool:
-        """Whether the decided slots from `slot` on are too many, or too many bytes, for a promise: catch up first."""
+        """Return whether the decided slots from `slot` onward are too many or too large to list in a promise."""
         adu, runs = self.replica.adu, self.replica.runs
         if slot + self.replica.limits.slots_behind < adu:
             return True
@@ -272,10 +276,10 @@ class Leading:
                 return True
         return False
 
-    # Lab policy
+    # Monarchical policy
 
     def _trust(self, leader: NodeId) -> None:
-        """The monarchical detector has a new leader, which has not won a round yet. [Lab: trust event]"""
+        """Handle a new leader from the monarchical detector, before it has won a round. [Lab: trust event]"""
         if self.sticky.leader != NO_NODE:
             self._lose_leader("suspect" if leader < self.sticky.leader else "restore")
         if leader == self.replica.node:
@@ -287,9 +291,9 @@ class Leading:
     # Phase 1
 
     def _start_phase1(self) -> None:
-        """Raise the round, promise it durably to ourselves, and only then ask the others."""
+        """Increase the round and send a Prepare once the local promise is durable."""
         replica, acceptor, settings = self.replica, self.replica.acceptor, self.replica.settings
-        if replica.disk is DiskState.FULL or acceptor.silent:  # an unreadable vote must be healed first
+        if replica.disk is DiskState.FULL or acceptor.silent:  # Corrupt votes must be repaired first.
             return
         self.proposer.increase_crnd(max(acceptor.rnd, self.sticky.leader_rnd, self._round_hint))
         prepare: Prepare = self.proposer.prepare()
@@ -304,7 +308,7 @@ class Leading:
         self._phase1_deadline_ms = replica.now_ms + wait + self._rng.randrange(wait // 4 + 1)
 
     def on_promise(self, promise: Promise) -> None:
-        """With the last one that is needed this node leads."""
+        """Count a promise and become the leader on a quorum."""
         replica, proposer = self.replica, self.proposer
         if promise.to != replica.node or self.role != CANDIDATE:
             return
@@ -328,7 +332,7 @@ class Leading:
         if not self._filling:
             self.outbox.out.events.append(FillEnded(rnd))
         self.follow(replica.node, rnd)
-        self.outbox.send(replica.others, replica.heartbeat())  # so that everybody knows where to send clients
+        self.outbox.send(replica.others, replica.heartbeat())  # Let the peers redirect their clients immediately.
         self.pump()
 
     def _phase1_failed(self, outcome: str) -> None:
@@ -345,10 +349,10 @@ class Leading:
         self.role = FOLLOWER
         self.proposer.forget_phase1()
 
-    # The leader's part
+    # Phase 2
 
     def pump(self) -> None:
-        """Propose what the window has room for."""
+        """Send Accepts for as many queued commands as fit in the window."""
         accepts = self.proposer.take_accepts()
         if accepts and not self._progress_ms:
             self._progress_ms = self.replica.now_ms
@@ -356,7 +360,7 @@ class Leading:
             self._propose(accept)
 
     def _propose(self, accept: Accept) -> None:
-        """Send an Accept, and with it how far everything is decided. Our own vote comes when it is on its way."""
+        """Send an Accept with the current `adu`. The local vote is deferred until the message is sent."""
         self._told = self.replica.adu
         is_much = self.spares.propose(accept)
         self._send_accept(self.spares.receivers, accept)
@@ -365,7 +369,7 @@ class Leading:
         self.replica.put_off.append(accept)
 
     def tell_spares(self) -> None:
-        """Send the spares what the others had at once."""
+        """Send the buffered Accepts to the peers outside the thrifty quorum."""
         spares, accepts = self.spares.take(self.replica.adu)
         for accept in accepts:
             self._send_accept(spares, accept)
@@ -375,9 +379,9 @@ class Leading:
         self.outbox.send(receivers, told)
 
     def on_decided(self, adu_before: Slot) -> None:
-        """A leader goes on when something was decided."""
+        """Update the retransmission timer after a decision and refill the window."""
         adu = self.replica.adu
-        if adu > adu_before:  # decisions above a hole are no progress: what is missing must be sent again
+        if adu > adu_before:  # Decisions after a gap do not count, because the gap still needs retransmission.
             self._progress_ms = self.replica.now_ms if self.proposer.open else 0
             self._resend_ms = self.replica.settings.phase2_ms
         if self._filling and adu >= self.proposer.bound_to:
@@ -386,8 +390,7 @@ class Leading:
         self.pump()
 
     def _lead_on(self) -> None:
-        """A leader's duties at each tick: hear a majority, have a working disk, repeat what was not answered, and say
-        how far everything is decided if no Accept has said it since."""
+        """Run check-quorum and the slow-disk check, retransmit, and announce `adu` if no Accept has carried it."""
         replica = self.replica
         if not replica.hears_majority() and self.monarch is None:
             self.step_down("quorum")
@@ -403,7 +406,7 @@ class Leading:
             self.outbox.send(replica.others, Decided(replica.node, self.proposer.crnd, replica.adu))
 
     def _resend(self) -> None:
-        """Unanswered accepts are sent again, unchanged: same slots, same round, same values."""
+        """Retransmit in-flight Accepts unchanged, with exponential backoff."""
         self._progress_ms = self.replica.now_ms
         self._resend_ms = min(self._resend_ms * 2, self.replica.settings.delay_ms)
         size = 0
@@ -414,7 +417,7 @@ class Leading:
                 break
 
     def _is_disk_slower_than_others(self) -> bool:
-        """Our oldest write is late, and a majority could go on without us: then somebody else should lead."""
+        """Return whether the local disk is slow and the peers with fast disks could form a quorum alone."""
         replica = self.replica
         if replica.disk_lag_ms <= replica.settings.disk_slow_ms:
             return False
@@ -422,17 +425,17 @@ class Leading:
             return False
         return replica.with_quick_disk(replica.others) >= replica.quorum_size
 
-    # The end of it
+    # Stepping down
 
     def on_reject(self, reject: Reject) -> None:
-        """A hint: give up a round that cannot win, and aim above the one that stands in its way."""
+        """Abandon a preempted round, and remember the higher one for the next attempt."""
         self.replica.catch_up.note(reject.sender, reject.adu)
         if reject.rnd > self.proposer.crnd:
             self._round_hint = max(self._round_hint, reject.rnd)
             self.defer_to(reject.rnd)
 
     def defer_to(self, rnd: Round) -> None:
-        """A round higher than ours is about: stop proposing at once."""
+        """Stop leading or running phase 1 if `rnd` is higher than this node's round."""
         if rnd <= self.proposer.crnd:
             return
         if self.role == LEADER:
@@ -441,7 +444,7 @@ class Leading:
             self._phase1_failed("preempted")
 
     def step_down(self, cause: str) -> None:
-        """Stop leading. Clients are answered from applied slots only, so nothing said so far becomes untrue."""
+        """Become a follower. This is always safe, because clients only receive results from applied slots."""
         replica, rnd, was_leader = self.replica, self.proposer.crnd, self.role == LEADER
         self.tell_spares()
         self._end_phase1()
@@ -465,7 +468,7 @@ class Leading:
         self.outbox.out.returned.extend(Returned(batch, True, reason) for batch in opened)
 
     def check_invariants(self) -> None:
-        """What must hold between any two inputs."""
+        """Assert that the role is consistent with the proposer and acceptor."""
         if self.role == LEADER:
             assert self.proposer.phase1_done
             assert self.replica.acceptor.rnd == self.proposer.crnd

@@ -1,4 +1,4 @@
-"""The proposer: phase 1 once per leader change, then phase 2 for run after run. [Paxos Made Simple, 2.2, 3]"""
+"""The proposer, which runs phase 1 once per round and phase 2 for each run. [Paxos Made Simple, 2.2, 3]"""
 
 from collections import deque
 from collections.abc import Sequence
@@ -13,17 +13,18 @@ from paxos_twisted.protocol.command import NOOP, slice_run, split_run
 
 
 class Proposer:
-    """One node's proposals: its round, what phase 1 bound it to, and the window of open slots.
+    """One node's current round, the values bound by phase 1, and the window of in-flight slots.
 
-    Used alone: `prepare`, `handle_promise`, `propose`, `take_accepts` and `advance` are the whole interface.
+    For standalone use, only `prepare`, `handle_promise`, `propose`, `take_accepts` and `advance` are needed.
 
     Args:
-        node: the node this proposer runs on. Its rounds are node, node + stride, node + 2 * stride …
-        nodes: number of acceptors; a quorum is any majority of them.
-        adu: every slot up to here is decided.
-        stride: distance of this node's rounds. The lab uses the number of nodes, which is the default. A cluster uses
-            ROUND_STRIDE, which stays the same when the number of nodes changes.
-        alpha: slots that may be open above `adu`. 1: a slot is proposed when the one before it is decided.
+        node: This node's ID. Its rounds are `node + k * stride`.
+        nodes: The number of acceptors. Any majority of them is a quorum.
+        adu: The last slot of the decided prefix.
+        stride: The interval between this node's rounds. The default is `nodes`, as in the course lab. The engine uses
+            `ROUND_STRIDE`, which is independent of the cluster size.
+        alpha: The maximum number of in-flight slots after `adu`. A value of 1 disables pipelining.
+        limits: Byte limits for a run and for the window.
     """
 
     def __init__(
@@ -42,65 +43,68 @@ class Proposer:
         self.alpha = alpha
         self._limits = limits
         self.adu = adu
-        """Every slot <= adu is decided; never goes down."""
+        """The last slot of the decided prefix. It never decreases."""
         self.crnd: Round = node
-        """This proposer's current round; never used by any other node."""
+        """The current round, which no other node ever uses."""
         self.phase1_done = False
         self.must_reach: Slot = NO_SLOT
-        """An acceptor has truncated its votes up to here: this node must catch up before it may propose."""
+        """The slot up to which an acceptor has compacted its votes. This node must reach it before it can lead."""
         self.bound_to: Slot = NO_SLOT
-        """Phase 1 bound every slot up to here."""
+        """The last slot whose value was bound by phase 1."""
         self.noops_bound = 0
-        """How many of the bound slots got a no-op."""
+        """The number of bound slots that were filled with no-ops."""
         self.skips: frozenset[Slot] = frozenset()
-        """Slots left out on purpose, for tests: whoever leads next finds holes. Empty once that has come about."""
+        """Slots to skip so that the next leader finds gaps, for fault injection. Cleared after use."""
         self._promises: dict[NodeId, Promise] = {}
         self._bound: deque[Accept] = deque()
         self._queue: deque[Batch] = deque()
         self._queued = 0
         self._next: Slot = NO_SLOT
         self.open: RunMap[Accept] = RunMap()
-        """Accepts sent and not known to be decided."""
+        """Accepts that were sent but are not yet in the decided prefix."""
         self._open_bytes = 0
 
     # Phase 1
 
     def increase_crnd(self, above: Round = NO_ROUND) -> None:
-        """Move to this node's lowest round that is higher than its current one and than `above`."""
+        """Advance to this node's lowest round that exceeds both `crnd` and `above`."""
         steps = max((max(above, self.crnd) - self.node) // self.stride + 1, 1)
         self.crnd = self.node + steps * self.stride
         self.forget_phase1()
 
     def prepare(self) -> Prepare:
-        """Start phase 1 of the current round for every slot above `adu`."""
+        """Start phase 1 of the current round for all slots after `adu`."""
         self.forget_phase1()
         return Prepare(self.node, self.adu + 1, self.crnd)
 
     def skip_phase1(self) -> None:
-        """Propose in a round below all that `increase_crnd` gives. If no other node does so, nobody can have voted in a
-        lower one: phase 1 would bind nothing."""
+        """Enter phase 2 directly, in a round lower than any that `increase_crnd` produces.
+
+        This is safe if no other node does the same, because there can then be no votes in a lower round.
+        """
         assert self.crnd == self.node
         self.phase1_done = True
         self.bound_to = self.adu
         self._next = self.adu + 1
 
     def forget_phase1(self) -> None:
-        """Whatever phase 1 gave is void: this node is deposed, or starts again."""
+        """Discard the results of phase 1."""
         self.phase1_done = False
         self._promises.clear()
         self._bound.clear()
 
     def handle_promise(self, promise: Promise) -> list[Accept] | None:
-        """Count a promise. With the quorum, return the accepts that phase 1 binds this proposer to.
+        """Count a promise and, on reaching a quorum, return the Accepts that phase 1 requires.
 
-        Returns None when there is no output: another round, a second promise of the same node, no quorum yet, or a
-        quorum was there before. The list holds each slot from adu + 1 to the highest one voted in, in slot order, with
-        the value of the highest round, or a no-op where nobody voted; it is empty when nobody voted at all.
+        Returns:
+            Accepts for every slot from `adu + 1` to the highest slot with a vote, in order. Each slot has the value of
+            its highest-round vote, or a no-op if it has none. The list is empty if there are no votes. None is returned
+            unless this promise completes the first quorum of the current round.
         """
         if promise.rnd != self.crnd or self.phase1_done or promise.sender in self._promises:
             return None
         if promise.first > self.adu + 1:
-            # The acceptor has truncated slots we do not know: it must not look as if it had not voted there.
+            # The acceptor has compacted slots that this node lacks. They must not be mistaken for empty slots.
             self.must_reach = max(self.must_reach, promise.first - 1)
             return None
         self._promises[promise.sender] = promise
@@ -137,7 +141,7 @@ class Proposer:
         return accepts
 
     def _note(self, newest: RunMap[Vote], vote: Vote) -> None:
-        """Keep, slot by slot, the vote of the highest round. Slots at or below adu are decided: dropped."""
+        """Keep the highest-round vote for each slot after `adu`."""
         stop = vote.slot + vote.count
         start = max(vote.slot, self.adu + 1)
         if start >= stop:
@@ -152,16 +156,16 @@ class Proposer:
 
     @property
     def waiting(self) -> int:
-        """Commands queued or open."""
+        """The number of client commands that are queued or in flight."""
         return self._queued + max(self._next - 1 - max(self.adu, self.bound_to), 0)
 
     def propose(self, batch: Batch) -> None:
-        """Queue client commands; `take_accepts` sends them when phase 1 is done and the window has room."""
+        """Queue client commands. `take_accepts` releases them after phase 1, as the window allows."""
         self._queue.append(batch)
         self._queued += batch.count
 
     def advance(self, adu: Slot) -> None:
-        """Every slot up to `adu` is decided now."""
+        """Advance the decided prefix to `adu` and free its window capacity."""
         if adu <= self.adu:
             return
         self.adu = adu
@@ -178,7 +182,7 @@ class Proposer:
             self._open_bytes -= len(accept.values)
 
     def is_contradicted(self, decisions: Sequence[Decision]) -> bool:
-        """Whether any of these decisions is for another value than the one that is open in its slot."""
+        """Return whether any decision differs from the in-flight proposal for its slots."""
         for decision in decisions:
             stop = decision.slot + decision.count
             for accept in self.open.within(decision.slot, stop):
@@ -189,16 +193,16 @@ class Proposer:
         return False
 
     def take_accepts(self) -> list[Accept]:
-        """What may be sent now: first what phase 1 bound, then client commands, within the window, in slot order.
+        """Return the Accepts to send now, in slot order: values bound by phase 1, then client commands.
 
-        Bound slots are sent at once, also those beyond our own window: the window of the leader before us may have
-        been larger, and nothing can be decided above them before they are.
+        With pipelining, bound slots are sent even beyond the window. The previous leader's window may have been larger,
+        and no later slot can be applied before them.
         """
         if not self.phase1_done or not (self._queue or self._bound):
             return []
         accepts: list[Accept] = []
-        # What was decided meanwhile (this node may have known decisions above a hole) need not be proposed again, and
-        # would stay open for ever: `advance` has passed it.
+        # Drop bound slots that have since been decided. `advance` has already passed them, so they would stay in flight
+        # forever.
         while self._bound and self._bound[0].slot <= self.adu:
             accept = self._bound.popleft()
             if accept.slot + accept.count > self.adu + 1:
@@ -221,8 +225,8 @@ class Proposer:
         return accepts
 
     def _take_commands(self, accepts: list[Accept]) -> None:
-        # What phase 1 has bound counts, too: else each change of the leader could add a window, until a promise, which
-        # lists all open votes, fits no frame.
+        # Bound slots count toward the byte limit. Otherwise, each leader change could add a window of undecided votes
+        # until a promise no longer fits in a frame.
         open_bytes = self._open_bytes + sum(len(accept.values) for accept in accepts)
         self._next = max(self._next, self.adu + 1)
         while self._queue:
@@ -239,7 +243,7 @@ class Proposer:
             open_bytes += len(run.body)
 
     def _skip(self, room: int) -> int:
-        """Go past slots that are to be left out. Returns how many may be proposed behind them in one run."""
+        """Advance past `skipped_slots` and return the maximum length of the next run."""
         while self._next in self.skips:
             self._next += 1
             room -= 1
@@ -247,7 +251,7 @@ class Proposer:
         return min(room, *ahead) if ahead else room
 
     def _next_run(self, room: int) -> Batch:
-        """Join queued batches while they fit one run; cut the last one where the window ends."""
+        """Merge queued batches into one run, splitting the last one at the end of the window."""
         bodies: list[bytes] = []
         size = slots = 0
         while self._queue and slots < room:
@@ -268,7 +272,7 @@ class Proposer:
         return batch.is_whole and room < batch.count <= self.alpha
 
     def _queue_in_parts(self, batch: Batch, first: int) -> None:
-        """Put a batch back as parts of `first`, alpha, alpha … commands: each then fits the window whole."""
+        """Requeue a batch as one part of `first_count` commands followed by parts of up to `alpha`."""
         commands = split_run(batch.body, batch.count)
         starts = [0, *range(first, batch.count, self.alpha)]
         stops = [*starts[1:], batch.count]
@@ -276,11 +280,11 @@ class Proposer:
             self._queue.appendleft(Batch(b"".join(commands[start:stop]), stop - start))
 
     def depose(self) -> tuple[list[Batch], list[Batch]]:
-        """Stop leading: forget phase 1, and hand back the commands (never proposed, proposed and open)."""
+        """Stop proposing, and return the client batches as `(unsent, in_flight)`."""
         if self.skips and self._next > min(self.skips):
             self.skips = frozenset()
         never = list(self._queue)
-        # What phase 1 bound was not asked for by clients of ours: nobody here waits for it.
+        # Exclude the slots bound by phase 1, since no local client is waiting for them.
         opened = [Batch(accept.values, accept.count) for accept in self.open if accept.slot > self.bound_to]
         self._queue.clear()
         self._queued = 0

@@ -1,6 +1,6 @@
-"""The Multi-Paxos engine: one node's votes, what it learns and gives out; `leading` is the part that leads.
+"""The Multi-Paxos engine, which combines the acceptor, learner, proposer and leader role.
 
-`docs/engines.md` has the picture, `docs/protocol-rules.md` the rules that comments cite.
+The rules cited in comments are listed in `docs/protocol-rules.md`.
 """
 
 from collections.abc import Iterable, Sequence
@@ -40,27 +40,30 @@ from paxos_twisted.consensus.settings import Settings
 from paxos_twisted.protocol.command import is_run
 
 ACCEPTS_PUT_OFF_MAX = 4
-"""Accepts of a leader that are voted for before the first of them is looked at any further."""
+"""Maximum number of Accepts that a follower has voted for but not yet passed to its learner."""
 
 FULL_MS = 10**9
-"""How far behind a full disk is."""
+"""The lag reported for a full disk, which is effectively infinite."""
 
 
 class MultiPaxos(LogMember):
-    """One replica of Multi-Paxos. See `paxos_twisted.consensus.engine.Engine` for the contract.
+    """A Multi-Paxos replica, which implements `Engine`.
 
     Args:
-        node: this node.
-        members: all nodes, this one included.
-        settings: the cluster's settings.
-        rng: jitter of back-offs; nothing else is random.
-        entries, lost, snapshot, applied: what the storage recovered, see `paxos_twisted.consensus.multipaxos.restore`.
+        node: This node's ID.
+        members: The IDs of all members, including this node.
+        settings: The cluster's engine settings.
+        rng: The engine's only source of randomness.
+        entries: The readable log records, in order.
+        lost: The headers of corrupt records.
+        snapshot: The slot of the durable snapshot, or `NO_SLOT`.
+        applied: The same as `snapshot`, or `NO_SLOT` if the snapshot is unreadable.
     """
 
     name = "multipaxos"
     message_type: Any = Message
     adu: Slot = NO_SLOT
-    """Every slot <= adu is decided, known, and given out to be applied; never goes down."""
+    """The last slot of the decided prefix that has been delivered to the driver. It never decreases."""
     log_first: Slot = 0
     runs: RunMap[DecidedRun]
 
@@ -88,10 +91,10 @@ class MultiPaxos(LogMember):
         self.runs = RunMap()
         self.log_first = applied + 1
         self.put_off: list[Accept] = []
-        """Voted for, or our own, and not looked at any further yet: see `_catch_up_with_accepts`."""
-        self._ahead: RunMap[Decision] = RunMap()  # decided, above a hole
-        self._ahead_bytes = 0  # of votes above `adu`, at most
-        self._heard = (NO_ROUND, NO_SLOT)  # (round, adu) that the leader of the highest round has told of
+        """Accepts whose remaining processing waits until the latency-critical output has been taken."""
+        self._ahead: RunMap[Decision] = RunMap()  # Decided slots after a gap.
+        self._ahead_bytes = 0  # A cheap upper bound on `unapplied_bytes`.
+        self._heard = (NO_ROUND, NO_SLOT)  # The highest (round, adu) reported by a leader.
         if restored.decided:
             self.log_first = restored.decided[0].slot
             for run in restored.decided:
@@ -99,38 +102,38 @@ class MultiPaxos(LogMember):
                 self.outbox.out.decided.append(run)
         self.learner.skip_to(self.adu + 1)
 
-    # What others may ask
+    # Properties
 
     @property
     def role(self) -> str:
-        """follower, candidate or leader."""
+        """One of "follower", "candidate" or "leader"."""
         return self.leading.role
 
     @property
     def leader(self) -> NodeId:
-        """The node that takes commands, as far as this one knows; NO_NODE when none does."""
+        """The current leader, or `NO_NODE` if none is known."""
         return self.leading.leader
 
     @property
     def takes_commands(self) -> bool:
-        """Commands given to `on_propose` now are proposed, or wait for the end of phase 1."""
+        """Whether this node accepts proposals. A candidate queues them until phase 1 completes."""
         return self.leading.role != FOLLOWER
 
     @property
     def waiting(self) -> int:
-        """Commands queued or open here."""
+        """The number of client commands that are queued or in flight."""
         return self.proposer.waiting
 
     @property
     def round(self) -> Round:
-        """The round this node leads in; else the highest one that it has promised or in which it hears a leader."""
+        """The round that this node leads, or else the highest round that it has promised or followed."""
         if self.leading.role == LEADER:
             return self.proposer.crnd
         return max(self.acceptor.rnd, self.leading.sticky.leader_rnd)
 
     @property
     def lead(self) -> Lead | None:
-        """As in the contract. What phase 1 has bound may have been decided, and answered, by the leader before."""
+        """The leader's ReadIndex claim. It includes bound slots, which a previous leader may have acknowledged."""
         if self.leading.role != LEADER:
             return None
         slot = max(self.adu, self.proposer.bound_to)
@@ -138,25 +141,25 @@ class MultiPaxos(LogMember):
 
     @property
     def lack(self) -> str:
-        """As in the contract."""
+        """The reason this node has not caught up, or "" if it has."""
         if self.acceptor.silent:
             return "some of this node's votes cannot be read, and the others have not told it what was decided there"
         return self.readiness.lack
 
     @property
     def ahead_bytes(self) -> int:
-        """Of commands that are kept here above what can be applied."""
+        """The total size of the votes for slots after `adu`."""
         return sum(len(vote.vval) for vote in self.acceptor.votes.above(self.adu))
 
     @property
     def disk_lag_ms(self) -> int:
-        """Age of the oldest unfinished write, in engine time."""
+        """Age of the oldest pending write, or `FULL_DISK_LAG_MS` if the disk is full."""
         return FULL_MS if self.disk is DiskState.FULL else self.outbox.lag_ms(self.now_ms)
 
     # Inputs
 
     def on_message(self, src: NodeId, message: Message) -> None:
-        """Take a message from peer `src`; `message.sender` was checked against the connection."""
+        """Dispatch a message from peer `src`. The transport has already verified `message.sender`."""
         if type(message) is Accept and self.leading.role == FOLLOWER:
             self._on_accept(message)
             return
@@ -195,7 +198,7 @@ class MultiPaxos(LogMember):
                 assert_never(message)
 
     def on_propose(self, batch: Batch) -> None:
-        """Queue commands if this node leads or is about to; else hand them back."""
+        """Queue a batch if this node is a leader or candidate with capacity, and reject it otherwise."""
         if (
             self.leading.role != FOLLOWER
             and self.disk is not DiskState.FULL
@@ -207,29 +210,33 @@ class MultiPaxos(LogMember):
             self.refuse(batch)
 
     def on_link(self, node: NodeId, state: LinkState) -> None:
-        """The transport saw the connection to `node` change."""
+        """Handle a change in the connection to `node`."""
         self._catch_up_with_accepts()
         super().on_link(node, state)
         self.leading.on_link(node, state)
 
     def on_disk(self, state: DiskState) -> None:
-        """A full disk: vote for nothing, propose nothing, and lead only if nobody else could; then reads go on."""
+        """Update the disk state.
+
+        A node with a full disk neither votes nor proposes. It remains the leader, to serve reads, only if its peers
+        cannot replace it.
+        """
         self._catch_up_with_accepts()
         if state is not self.disk:
             self.disk = state
             self.leading.on_disk()
 
     def begin_under(self, leader: NodeId) -> None:
-        """The log is new, and `leader` needs no election."""
+        """Designate the first leader of a new log, which needs no election."""
         self.leading.begin_under(leader)
 
     def resign(self, cause: str) -> None:
-        """Give up leadership, if held, and do not seek it for two detector delays."""
+        """Step down and do not campaign for two failure detector timeouts."""
         self._catch_up_with_accepts()
         self.leading.resign(cause)
 
     def on_snapshot(self, slot: Slot) -> None:
-        """A durable snapshot covers every slot up to `slot`: forget votes and decisions that are far enough behind."""
+        """Compact the votes and decisions that the durable snapshot at `slot` covers, except for a short tail."""
         self._catch_up_with_accepts()
         first = self.first_to_keep(slot)
         self.runs.drop_below(first)
@@ -237,11 +244,12 @@ class MultiPaxos(LogMember):
         self._truncate(first)
 
     def on_installed(self, slot: Slot) -> None:
-        """The state of a peer after `slot` was installed here and is durable."""
+        """Resume from a peer's durable snapshot at `slot`."""
         self._catch_up_with_accepts()
         if slot > self.adu:
             if self.leading.role != FOLLOWER:
-                self.leading.step_down("round")  # what is open here will not be applied slot by slot: hand it back
+                # Return the in-flight commands, whose slots will not be applied individually.
+                self.leading.step_down("round")
             self.adu = slot
             self.runs.clear()
             self.log_first = slot + 1
@@ -252,14 +260,14 @@ class MultiPaxos(LogMember):
         self._truncate(slot + 1)
 
     def _truncate(self, first: Slot) -> None:
-        """Forget the votes below slot `first`, and the records about them, but for what must survive."""
+        """Compact the votes and records below `first`, preserving the promised round."""
         self.acceptor.truncate(first)
         if first > 0:
             self.outbox.persist(Promised(self.acceptor.rnd))
             self.truncate_below(first)
 
     def on_tick(self, now_ms: int) -> None:
-        """Time goes on."""
+        """Advance the clock and run the heartbeat, election and catch-up timers."""
         self._catch_up_with_accepts()
         if not self.has_started:
             self.leading.start()
@@ -278,7 +286,7 @@ class MultiPaxos(LogMember):
         self.mark_if_idle()
 
     def take_output(self, *, at_once: bool = False) -> Output:
-        """Drain. At once: Accepts and votes, and what they have led to."""
+        """Return and clear the pending output. With `urgent_only`, leave deferred Accepts for the next call."""
         if not at_once:
             self._catch_up_with_accepts()
         self.outbox.hear_self()
@@ -287,7 +295,7 @@ class MultiPaxos(LogMember):
         return out
 
     def status(self) -> dict[str, Any]:
-        """Role, rounds, what is open and how the others are, for /status."""
+        """Return the engine's `/status` fields."""
         return {
             "role": self.role,
             "round": self.round,
@@ -302,7 +310,7 @@ class MultiPaxos(LogMember):
         }
 
     def check_invariants(self) -> None:
-        """What must hold between any two inputs."""
+        """Assert the invariants that hold between inputs."""
         assert self.proposer.adu == self.adu
         assert self.log_first <= self.adu + 1
         assert self.runs.covers(self.log_first, self.adu + 1)
@@ -324,7 +332,7 @@ class MultiPaxos(LogMember):
             return
         acceptor, outbox, is_own = self.acceptor, self.outbox, accept.sender == self.node
         if not is_own and accept.rnd >= acceptor.rnd and not is_run(accept.values, accept.count):
-            return  # a damaged run must not be voted for: it would stop every node that applies it
+            return  # Never vote for a malformed run, which would crash every node that applied it.
         learn = acceptor.handle_accept(accept)
         if learn is None and accept.rnd < acceptor.rnd:
             outbox.send((accept.sender,), Reject(self.node, acceptor.rnd, self.adu))
@@ -351,7 +359,7 @@ class MultiPaxos(LogMember):
                 self._catch_up_with_accepts()
 
     def _catch_up_with_accepts(self) -> None:
-        """Do what was put off until our own Accepts, and our votes for those of others, were on their way."""
+        """Cast the deferred local votes and pass the deferred Accepts to the learner."""
         while self.put_off:
             accepts, self.put_off = self.put_off, []
             for accept in accepts:
@@ -362,7 +370,7 @@ class MultiPaxos(LogMember):
     # Decisions
 
     def _learn_of(self, accept: Accept) -> None:
-        """Remember what is proposed, and hear what the Accept says of earlier slots."""
+        """Give the learner an Accept's values and its piggybacked `adu`."""
         stop = accept.slot + accept.count
         if self.disk is DiskState.FULL:
             return
@@ -373,11 +381,12 @@ class MultiPaxos(LogMember):
             if decisions is not None:
                 self._decided(decisions)
         rnd, adu = self._heard
-        if accept.rnd == rnd and accept.slot <= adu and stop > self.adu + 1:  # told before the Accept came
+        # The decision arrived before the Accept.
+        if accept.rnd == rnd and accept.slot <= adu and stop > self.adu + 1:
             self._on_decided(rnd, adu)
 
     def _on_decided(self, rnd: Round, adu: Slot) -> None:
-        """The leader of `rnd` tells how far everything is decided."""
+        """Handle a report from the leader of `rnd` that all slots up to `adu` are decided."""
         if self.disk is DiskState.FULL:
             return
         self._heard = max(self._heard, (rnd, adu))
@@ -387,12 +396,12 @@ class MultiPaxos(LogMember):
                 self._decided(decisions)
 
     def _on_learn(self, learn: Learn) -> None:
-        self.leading.defer_to(learn.rnd)  # a vote in a higher round than ours: somebody else has been elected
+        self.leading.defer_to(learn.rnd)  # A vote in a higher round implies another leader.
         spares = self.leading.spares
         if learn.slot == spares.asked and learn.sender != self.node:
             spares.on_vote(learn.sender)
         stop = learn.slot + learn.count
-        # The start counts, not the end: a run that begins at adu + 1 must be heard however long it is.
+        # Limit the start of the run, not its end. A run at adu + 1 must be handled regardless of its length.
         if learn.slot > self.adu + self.limits.decisions_buffered or stop <= self.adu + 1:
             return
         if self.disk is DiskState.FULL and learn.sender != self.node:
@@ -410,12 +419,13 @@ class MultiPaxos(LogMember):
         decisions = self.learner.handle_decided(reply.slot, reply.count, reply.values)
         if decisions is not None:
             if self.leading.role == LEADER and self.proposer.is_contradicted(decisions):
-                self.leading.step_down("round")  # now, while its clients can still be told that the outcome is unknown
+                # Step down first, so that clients learn that their outcome is unknown.
+                self.leading.step_down("round")
             self._decided(decisions)
         self.ask_for_more()
 
     def _decided(self, decisions: Iterable[Decision]) -> None:
-        """Give decided runs out in slot order; keep those above a hole."""
+        """Deliver decisions in slot order, buffering those that follow a gap."""
         adu_before = self.adu
         for decision in decisions:
             if decision.slot == self.adu + 1:
@@ -439,7 +449,7 @@ class MultiPaxos(LogMember):
         run = DecidedRun(slot, count, decision.value)
         self.runs.put(run)
         self.outbox.out.decided.append(run)
-        # The log must hold the decided value. Our vote is it if it was cast in the round that decided, or later.
+        # The log must contain the decided value. A local vote from the deciding round or later already does.
         if decision.rnd == NO_ROUND or not self.acceptor.voted_since(slot, count, decision.rnd):
             self.outbox.persist(Chosen(slot, count, decision.value))
         self.adu = slot + count - 1
@@ -448,10 +458,10 @@ class MultiPaxos(LogMember):
             if not self.acceptor.silent:
                 self.outbox.out.events.append(Healed(self.adu))
 
-    # How the others are
+    # Heartbeats
 
     def heartbeat(self) -> HeartbeatRequest:
-        """Are you there? This is how far I am."""
+        """Build a heartbeat with this node's progress and leadership status."""
         leading = self.proposer.crnd if self.leading.role == LEADER else NO_ROUND
         return HeartbeatRequest(self.node, self.now_ms, leading, self.adu, self.log_first, self.disk_lag_ms)
 
@@ -467,19 +477,22 @@ class MultiPaxos(LogMember):
             self.leading.follow(request.sender, request.leading)
             self._on_decided(request.leading, request.adu)
         else:
-            # 1. We promised ourselves a higher round, and our phase 1 failed. 2. The others follow this leader and
-            # would not follow us. 3. We can vote in no round of its. Without this word nothing would ever change.
+            # This node promised a higher round that never elected a leader. It can neither vote for this leader nor win
+            # an election, so it would be stuck unless it makes the leader move to a higher round.
             self.outbox.send((request.sender,), Reject(self.node, self.acceptor.rnd, self.adu))
 
     def on_suspected(self, suspicion: Suspected) -> None:
-        """Whoever has truncated what we lack may be gone, and the others know enough; if not, phase 1 will say so."""
+        """Handle a suspected peer and clear the catch-up target, which that peer may have set.
+
+        If the remaining peers have compacted the same slots, the next phase 1 sets the target again.
+        """
         self.proposer.must_reach = NO_SLOT
         super().on_suspected(suspicion)
         if self.leading.monarch is not None:
             self.leading.monarch.suspect(suspicion.node)
 
     def on_restored(self, restored: Restored) -> None:
-        """A suspected node is heard again."""
+        """Handle a peer that is no longer suspected."""
         super().on_restored(restored)
         if self.leading.monarch is not None:
             self.leading.monarch.restore(restored.node)

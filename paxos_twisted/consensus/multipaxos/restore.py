@@ -1,4 +1,4 @@
-"""What a node knows after a restart: the log read back into votes, the promised round and decided slots."""
+"""Reconstruction of the promised round, votes and decided slots from the log after a restart."""
 
 from collections.abc import Sequence
 
@@ -13,25 +13,25 @@ from paxos_twisted.consensus.runs import Ranges, RunMap
 
 
 class Restored(msgspec.Struct):
-    """The durable state of a node."""
+    """The state recovered from a node's log."""
 
     acceptor: Acceptor
     decided: list[DecidedRun]
-    """What follows the snapshot and is known to be decided, without a hole: to be applied again."""
+    """The contiguous decided runs after the snapshot, which must be replayed."""
     adu: Slot
 
 
 def restore(
     node: NodeId, entries: Sequence[LogRecord], lost: Sequence[Header], snapshot: Slot, applied: Slot
 ) -> Restored:
-    """Rebuild a node from its log.
+    """Rebuild a node's state from its log.
 
     Args:
-        node: the node itself.
-        entries: all readable records, in the order in which they were written.
-        lost: headers of the records that could not be read.
-        snapshot: slot of the durable snapshot, or NO_SLOT. Votes at or below it may be truncated.
-        applied: `snapshot`, or NO_SLOT when the snapshot itself could not be read (it must come from a peer then).
+        node: This node's ID.
+        entries: The readable records, in write order.
+        lost: The headers of corrupt records.
+        snapshot: The slot of the durable snapshot, or `NO_SLOT`. Votes up to it may be compacted.
+        applied: The same as `snapshot`, or `NO_SLOT` if the snapshot is unreadable and must come from a peer.
     """
     acceptor = Acceptor(node)
     chosen: RunMap[DecidedRun] = RunMap()
@@ -48,7 +48,7 @@ def restore(
                 chosen.put(DecidedRun(slot, count, values))
             case Reached(adu=adu):
                 mark = max(mark, adu)
-    unknown = Ranges()  # slots whose decided value may have stood in a lost record
+    unknown = Ranges()  # Slots whose decided value may have been in a corrupt record.
     for header in lost:
         acceptor.rnd = max(acceptor.rnd, header.rnd)
         stop = header.slot + header.count
@@ -73,8 +73,11 @@ def restore(
 def _decided_after(
     applied: Slot, mark: Slot, votes: RunMap[Vote], chosen: RunMap[DecidedRun], unknown: Ranges
 ) -> list[DecidedRun]:
-    """The decided runs in (applied, mark] up to the first hole. A Chosen record counts before any vote: a vote may be
-    newer than the decision and still be for another value, when it came late and from a lower round."""
+    """Return the decided runs in `(applied, recorded_adu]`, stopping at the first gap.
+
+    A `DecisionRecord` takes precedence over any vote, because a delayed Accept from a lower round can cause a later
+    vote for a different value.
+    """
     decided: list[DecidedRun] = []
     slot = applied + 1
     while slot <= mark:

@@ -1,15 +1,19 @@
-"""Who gets an Accept at once, and who a moment later: the spares.
+"""Thrifty replication: Accepts go to the fastest quorum first, and to the other peers in batches.
 
-    take ─────────────────────────────────────────── take, five ticks later at the most ────
-      run 1 ─> everybody                               runs 3 … 9, as one ─> spares
-      run 2 ─> everybody  (nobody has answered yet)    run 10 ─> everybody
-      run 3, 4, … 9 ─> those who answered run 1 first
+::
 
-A quorum decides; what the others do for the same run costs them a wake-up, a commit and an answer, and decides nothing.
-Under load they therefore get the runs of some ticks in one piece; then it starts anew with everybody. A slow disk, a
-lost link or a slow way costs a tick or two (`is_due`). Where commands are rare, or answers take longer than a tick, all
-nodes get everything at once. Safety does not depend on who is asked. [Moraru et al., There Is More Consensus in
-Egalitarian Parliaments, SOSP 2013, calls it "thrifty"; there the others are asked only when somebody is silent]
+    flush ─────────────────────────────────────── flush, at most five ticks later ────
+      run 1 ─> all peers                            runs 3-9, merged ─> deferred peers
+      run 2 ─> all peers (no replies yet)           run 10 ─> all peers
+      runs 3-9 ─> the first to reply to run 1
+
+Votes beyond a quorum do not speed up a decision, but each costs a wakeup, a disk commit and a reply. Batching reduces
+that cost under load. A slow or failed quorum member delays decisions by only a tick or two. At low load, or when
+replies take longer than a tick, all peers receive every Accept immediately. Safety does not depend on the choice of
+receivers.
+
+The term comes from Moraru et al., "There Is More Consensus in Egalitarian Parliaments" (SOSP 2013), where the other
+peers are contacted only after a timeout.
 """
 
 from collections.abc import Iterable, Iterator
@@ -19,37 +23,38 @@ from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.multipaxos.messages import Accept
 
 TICKS_MAX: Final = 5
-"""The spares are told after so many ticks at the most …"""
+"""Maximum number of ticks between flushes."""
 
 HELD_BYTES_MAX: Final = 128 * 1024
-"""… or commands: what they get at once must not keep them busy for long, nor make them look as if they lagged."""
+"""Buffer size that forces a flush. Larger batches would stall the deferred peers or make them appear to lag."""
 
 
 class Spares:
-    """The receivers of one leader's Accepts.
+    """Selector of the immediate receivers of a leader's Accepts, with a buffer for the other peers.
 
     Args:
-        others: all nodes but the leader.
-        needed: how many of them make a quorum with the leader.
+        peers: All members except the leader.
+        required_peers: The number of peers that receive every Accept immediately.
+        run_bytes: The size limit of a merged Accept.
     """
 
     def __init__(self, others: tuple[NodeId, ...], needed: int, run_bytes: int) -> None:
         self.others = others
         self.needed = needed
         self.receivers = others
-        """Who gets the next Accept at once."""
+        """The peers that receive the next Accept immediately."""
         self.asked: Slot = NO_SLOT
-        """First slot of the run whose answers tell who is quick; NO_SLOT while there is none."""
-        self._ticks = 0  # since the spares were told last
-        self._newest: Slot = NO_SLOT  # proposed
-        self._newest_at_tick: Slot = NO_SLOT  # the same at the last tick
+        """The first slot of the run whose replies select the fastest peers, or `NO_SLOT`."""
+        self._ticks = 0
+        self._newest: Slot = NO_SLOT
+        self._newest_at_tick: Slot = NO_SLOT
         self._quick: list[NodeId] = []
         self._held: list[Accept] = []
         self._held_bytes = 0
         self._run_bytes = run_bytes
 
     def propose(self, accept: Accept) -> bool:
-        """`accept` goes to `receivers` now. Returns whether the spares should be told at once, see `take`."""
+        """Record an Accept that is being sent to `receivers`, and return whether the buffer must be flushed."""
         self._newest = accept.slot + accept.count - 1
         if self.receivers is not self.others:
             self._held.append(accept)
@@ -60,7 +65,7 @@ class Spares:
         return False
 
     def on_vote(self, node: NodeId) -> None:
-        """`node` has voted for the run that begins at `asked`."""
+        """Record a vote for the run at `probe_slot`, and narrow `receivers` once enough peers have voted."""
         if node not in self._quick:
             self._quick.append(node)
             if len(self._quick) == self.needed < len(self.others):
@@ -68,19 +73,19 @@ class Spares:
                 self.asked = NO_SLOT
 
     def is_due(self, adu: Slot) -> bool:
-        """To be asked at each tick: whether the spares should be told now.
+        """Count a tick and return whether a flush is due.
 
-        They are when it was long ago, when something is open since the last tick (whoever was asked hangs, or is far
-        away), and when nothing has been proposed since: then they are not behind for longer than they must.
+        A flush is due after `FLUSH_TICKS_MAX` ticks, when a slot has been undecided since the previous tick, or when
+        nothing was proposed since the previous tick.
         """
         before, self._newest_at_tick = self._newest_at_tick, self._newest
         self._ticks += 1
         return self._ticks >= TICKS_MAX or adu < before or before == self._newest
 
     def take(self, adu: Slot) -> tuple[tuple[NodeId, ...], list[Accept]]:
-        """(the spares, what they have not got, in fewer runs); from now on everybody gets everything again.
+        """Return the deferred peers and their merged Accepts, and resume sending to all peers.
 
-        What is decided, up to `adu`, is not joined with what is open: it would have to be cut there at once.
+        Runs are not merged across `adu`, because the receiver would immediately have to split them there.
         """
         spares = tuple(node for node in self.others if node not in self.receivers)
         decided = [accept for accept in self._held if accept.slot <= adu]
@@ -94,7 +99,7 @@ class Spares:
 
 
 def joined(accepts: Iterable[Accept], run_bytes: int) -> Iterator[Accept]:
-    """The same proposals of one round in fewer runs, each of `run_bytes` at most (or a single proposal)."""
+    """Merge adjacent Accepts of one round into runs of at most `run_bytes`. Oversized ones are left intact."""
     bodies: list[bytes] = []
     first: Accept | None = None
     size = count = 0

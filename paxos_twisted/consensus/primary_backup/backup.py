@@ -1,4 +1,4 @@
-"""This node as backup: it enters the view of a primary, holds its updates, and fetches what it has missed."""
+"""The backup role: entering views, storing updates and applying catch-up replies."""
 
 from typing import TYPE_CHECKING
 
@@ -18,16 +18,16 @@ if TYPE_CHECKING:
 
 
 class Backup:
-    """The part of one replica that obeys a primary."""
+    """The component that handles messages from the primary."""
 
     def __init__(self, replica: "PrimaryBackup") -> None:
         self.replica = replica
         self.outbox = replica.outbox
         self.log = replica.log
-        self._commit_known = NO_SLOT  # told by a primary; may be beyond what is here
+        self._commit_known = NO_SLOT  # May be beyond the end of the local log.
 
     def on_new_view(self, new: NewView) -> None:
-        """A primary has opened a view."""
+        """Enter and acknowledge the view that a primary has announced, unless it is stale."""
         replica, view = self.replica, new.view
         if replica.is_diverged or replica.disk is DiskState.FULL:
             return
@@ -41,7 +41,7 @@ class Backup:
             if self._has_diverged(new):
                 return
             replica.enter(view, new.stop)
-            # A member holds every slot that was committed before; what it holds there is what was committed.
+            # A member of the view already stores the committed values of all earlier slots.
             if replica.node in view.members and self.log.end >= new.start - 1:
                 replica.commit(new.start - 1)
         replica.catch_up.note(new.sender, new.start - 1)
@@ -49,10 +49,10 @@ class Backup:
         self._acknowledge(new.sender)
 
     def _has_diverged(self, new: NewView) -> bool:
-        """Mode no-partitions: whether this node has committed slots that the line of the new primary has without it.
+        """Detect a split brain in no-partitions mode, and stop participating if there was one.
 
-        The first epoch of that line which this node did not enter began without the slots from its `stop` on. What we
-        committed there, was committed by another primary at the same time.
+        The first view in the primary's lineage that this node did not enter started without the slots from its `stop`
+        onward. If this node committed any of them, two primaries were active at once.
         """
         replica = self.replica
         if replica.views.needs_majority:
@@ -66,14 +66,14 @@ class Backup:
         return True
 
     def on_update(self, update: Update) -> None:
-        """Hold what the primary says, and tell it so."""
+        """Store an update from the current primary and acknowledge it."""
         replica, epoch = self.replica, self.replica.entered.epoch
         if update.epoch < replica.view.epoch:
             self.outbox.send((update.sender,), Deposed(replica.node, replica.view))
             return
         stop = update.slot + update.count
         if (
-            update.epoch != epoch  # the primary tells its view again when it hears that we have not entered it
+            update.epoch != epoch  # The primary resends NewView to nodes that have not entered its view.
             or update.sender != replica.entered.primary
             or replica.is_diverged
             or replica.disk is DiskState.FULL
@@ -92,7 +92,7 @@ class Backup:
         self._acknowledge(update.sender)
 
     def on_commit(self, commit: Commit) -> None:
-        """More is committed."""
+        """Advance the commit point as reported by the current primary."""
         replica = self.replica
         if (
             commit.epoch == replica.entered.epoch
@@ -103,25 +103,25 @@ class Backup:
             self._commit_to(commit.slot)
 
     def go_on(self) -> None:
-        """More is here, by another way: so more may be committed."""
+        """Recheck the commit point and acknowledge, after catch-up or a snapshot has extended the log."""
         self._commit_to(self._commit_known)
         self._acknowledge(self.replica.entered.primary)
 
     def _commit_to(self, commit: Slot) -> None:
-        """A primary says that every slot up to `commit` is committed. What is here of its epoch is what it means."""
+        """Commit up to the primary's commit point, as far as the local entries are from the current view."""
         self._commit_known = max(self._commit_known, commit)
         target = min(self._commit_known, self.log.good(self.replica.entered.epoch))
         if target > self.log.adu:
             self.replica.commit(target)
 
     def _acknowledge(self, primary: NodeId) -> None:
-        """Tell how much is here, once it is durable."""
+        """Acknowledge the matching prefix once it is durable."""
         replica, epoch = self.replica, self.replica.entered.epoch
         if primary not in (replica.node, NO_NODE) and epoch == replica.view.epoch:
             self.outbox.send_after((primary,), Ack(replica.node, epoch, self.log.good(epoch)))
 
     def on_catch_up_reply(self, reply: CatchUpReply) -> None:
-        """Somebody tells what was committed."""
+        """Store and deliver committed values from a peer, then request more if needed."""
         replica = self.replica
         if replica.is_diverged or replica.primary is not None or replica.disk is DiskState.FULL:
             return

@@ -1,4 +1,4 @@
-"""Nodes tell each other how they stand. So each one learns who serves, who does no more, and how far the others are."""
+"""Primary-backup heartbeats, from which a node learns the active primary and its peers' progress."""
 
 from typing import TYPE_CHECKING
 
@@ -10,14 +10,14 @@ if TYPE_CHECKING:
 
 
 class Heartbeats:
-    """The part of one replica that tells how it stands, and hears that of the others."""
+    """The component that builds heartbeats and handles status messages from peers."""
 
     def __init__(self, replica: "PrimaryBackup") -> None:
         self.replica = replica
         self.outbox = replica.outbox
 
     def own(self, *, is_answer: bool) -> Standing:
-        """How this node stands."""
+        """Build a heartbeat request or reply with this node's status."""
         replica = self.replica
         return Standing(
             replica.node,
@@ -32,7 +32,7 @@ class Heartbeats:
         )
 
     def on_standing(self, standing: Standing) -> None:
-        """Another node tells how it stands."""
+        """Record a peer's status, reply if it is a request, and reconcile any difference in views."""
         replica, sender = self.replica, standing.sender
         replica.peers.on_standing(standing)
         replica.peer_lag_ms[sender] = standing.lag_ms
@@ -44,7 +44,7 @@ class Heartbeats:
             self.outbox.send((sender,), self.own(is_answer=True))
         if standing.serving and standing.epoch >= replica.view.epoch:
             if standing.epoch > replica.view.epoch:
-                replica.serving.step_down("view")  # whoever is primary in a later epoch: this node is not any more
+                replica.serving.step_down("view")  # A later view has an active primary.
             replica.follow(sender, standing.epoch)
         elif standing.serving:
             self.outbox.send((sender,), Deposed(replica.node, replica.view))
@@ -59,13 +59,13 @@ class Heartbeats:
         replica.settle()
 
     def on_deposed(self, deposed: Deposed) -> None:
-        """Somebody refuses this node because of a later view."""
+        """Adopt the later view that a peer has reported."""
         if not is_sound(deposed.view.members) or deposed.view.primary == self.replica.node:
-            return  # our own next view: the view log will tell
+            return  # This node learns of its own next view from the view log.
         self.replica.on_view(deposed.view)
 
     def on_resign(self, resign: Resign) -> None:
-        """Another node serves no more."""
+        """Record a primary's resignation, and take over if this node is next."""
         replica = self.replica
         peer = replica.peers.of[resign.sender]
         peer.serving = False
@@ -78,7 +78,7 @@ class Heartbeats:
         replica.settle()
 
     def look_where_others_are(self) -> None:
-        """See whether this node has what the others have told of."""
+        """Compare this node's progress with that of a quorum, or of the primary in no-partitions mode."""
         replica = self.replica
         connected, needed = replica.failure_detector.connected(), replica.quorum_size - 1
         if not replica.views.needs_majority:

@@ -1,4 +1,4 @@
-"""What one node holds of the log: commands in slots, each from the primary of one epoch, and what is committed."""
+"""The in-memory log of a primary-backup replica."""
 
 from collections.abc import Iterator
 
@@ -12,7 +12,7 @@ from paxos_twisted.protocol.command import cut_run, slice_run
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False):
-    """The commands of the slots `slot` … `slot + count - 1`, as the primary of `epoch` gave them."""
+    """Commands for the `count` slots starting at `slot`, assigned by the primary of `view_number`."""
 
     slot: Slot
     epoch: Epoch
@@ -21,35 +21,37 @@ class Entry(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def stop(self) -> Slot:
-        """The slot after the last one."""
+        """The slot after the entry's last one."""
         return self.slot + self.count
 
     def cut(self, at: Slot) -> "tuple[Entry, Entry]":
-        """The parts below slot `at` and from it on."""
+        """Split the entry in two, with the second part starting at `boundary`."""
         head = at - self.slot
         below, above = cut_run(self.body, self.count, head)
         return Entry(self.slot, self.epoch, below, head), Entry(at, self.epoch, above, self.count - head)
 
 
 class HeldLog:
-    """The slots from `first` on. Holes can be above `adu` only, where updates have been lost or have come early."""
+    """Log entries from slot `first` onward. Lost or reordered updates can leave gaps, but only after `adu`."""
 
     def __init__(self) -> None:
         self.entries: RunMap[Entry] = RunMap()
         self.first: Slot = 0
-        """Slots below are truncated: a durable snapshot covers them."""
+        """The first uncompacted slot. A durable snapshot covers all earlier ones."""
         self.adu: Slot = NO_SLOT
-        """Every slot <= adu is committed; never goes down."""
+        """The last slot of the committed prefix. It never decreases."""
         self.damaged = Ranges()
-        """Slots above adu that this node held and cannot read any more: no entry stands there, and until one does, or a
-        primary says that they are void, this node may not become primary."""
+        """Slots after `adu` with unreadable entries.
+
+        The node cannot be primary until they are replaced or discarded.
+        """
         self._good: tuple[Epoch, Slot] = (-1, NO_SLOT)
 
     def put(self, entry: Entry) -> bool:
-        """Hold what a primary says. Returns False when that is known already.
+        """Store an entry, which must start after `adu`. Return False if it is a duplicate.
 
-        Slots at or below `adu` must have been cut off. In one slot a higher epoch replaces a lower one; a lower one
-        never comes later, because a node that has entered an epoch refuses the primaries of those before.
+        An entry overwrites those of earlier views. The reverse cannot happen, because a node that has entered a view
+        rejects earlier primaries.
         """
         assert entry.slot > self.adu
         known = self.entries.get(entry.slot)
@@ -64,7 +66,7 @@ class HeldLog:
         return True
 
     def _covers(self, entry: Entry) -> bool:
-        """Whether all that is known with this epoch, in other runs."""
+        """Return whether existing entries of the same view cover all of the entry's slots."""
         slot = entry.slot
         while slot < entry.stop:
             known = self.entries.at(slot)
@@ -74,7 +76,7 @@ class HeldLog:
         return True
 
     def void_from(self, slot: Slot) -> None:
-        """Nothing above `adu` and from `slot` on counts any more."""
+        """Discard the uncommitted entries from `slot` onward."""
         start = max(slot, self.adu + 1)
         if self.entries.stop > start:
             self.entries.remove(start, self.entries.stop)
@@ -84,14 +86,14 @@ class HeldLog:
 
     @property
     def end(self) -> Slot:
-        """The last slot that is held without a hole before it, whatever its epoch."""
+        """The last slot before the first gap, regardless of view."""
         slot = self.adu
         while (entry := self.entries.at(slot + 1)) is not None:
             slot = entry.stop - 1
         return slot
 
     def good(self, epoch: Epoch) -> Slot:
-        """The last slot such that it and all below are committed or held from the primary of `epoch`."""
+        """Return the end of the prefix in which every slot is committed or was appended in `view_number`."""
         known_epoch, slot = self._good
         if known_epoch != epoch or slot < self.adu:
             slot = self.adu
@@ -101,7 +103,7 @@ class HeldLog:
         return slot
 
     def commit(self, slot: Slot) -> list[DecidedRun]:
-        """The slots up to `slot`, all held, are committed. Returns those that were not known to be."""
+        """Commit all slots up to `slot`, which must be present, and return the newly committed runs."""
         if slot <= self.adu:
             return []
         runs = [
@@ -116,7 +118,7 @@ class HeldLog:
         return runs
 
     def learn(self, slot: Slot, count: int, body: bytes) -> DecidedRun | None:
-        """A peer says that these commands are committed. Returns the part that follows `adu`, if any."""
+        """Store committed values from a peer and return the part that extends `adu`, or None."""
         stop = slot + count
         if slot > self.adu + 1 or stop <= self.adu + 1:
             return None
@@ -129,20 +131,20 @@ class HeldLog:
         return run
 
     def skip_to(self, slot: Slot) -> None:
-        """A snapshot covers every slot up to `slot`, which is above `adu`. What is held above it stays."""
+        """Advance `adu` to a snapshot at `slot`, keeping any later entries."""
         assert slot > self.adu
         self.adu = slot
         self.drop_below(slot + 1)
 
     def drop_below(self, slot: Slot) -> None:
-        """Forget the slots below `slot`: a durable snapshot covers them."""
+        """Compact the slots below `slot`, which a durable snapshot must cover."""
         self.entries.drop_below(slot)
         self.first = max(self.first, slot)
         if self.damaged:
             self.damaged.remove(0, self.first)
 
     def between(self, start: Slot, stop: Slot, bytes_max: int) -> Iterator[Entry]:
-        """The entries of [start, stop), all held, until they have `bytes_max` bytes or more. Cuts copies only."""
+        """Yield the entries in the gapless range `[start, stop)` until their size reaches `bytes_max`."""
         size = 0
         while start < stop and size < bytes_max:
             entry = self.entries.at(start)
@@ -156,7 +158,7 @@ class HeldLog:
             start = entry.stop
 
     def joined(self, start: Slot, stop: Slot, epoch: Epoch, run_bytes: int) -> Iterator[Entry]:
-        """The commands of [start, stop), all held, as few entries of `epoch`."""
+        """Yield the gapless range `[start, stop)` as merged entries of `view_number`, split at `run_bytes`."""
         bodies: list[bytes] = []
         size, first = 0, start
         for entry in list(self.between(start, stop, 2**62)):
@@ -169,7 +171,7 @@ class HeldLog:
             yield Entry(first, epoch, b"".join(bodies), stop - first)
 
     def check_invariants(self) -> None:
-        """What must hold between any two inputs."""
+        """Assert that the committed prefix is complete and free of corruption."""
         assert self.first <= self.adu + 1
         assert self.entries.covers(self.first, self.adu + 1)
         after = self.entries.at(self.adu + 1)

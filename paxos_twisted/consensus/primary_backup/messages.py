@@ -1,7 +1,4 @@
-"""The messages of primary-backup replication. `docs/engines.md` has the picture.
-
-`sender` is the node that speaks; the network checks it against the authenticated connection.
-"""
+"""Primary-backup messages. The transport verifies `sender` against the authenticated connection."""
 
 from typing import Annotated
 
@@ -15,49 +12,49 @@ from paxos_twisted.consensus.multipaxos.messages import Message as ViewMessage
 from paxos_twisted.consensus.primary_backup.view import FromOne, View
 
 LINEAGE_MAX = 32
-"""Past epochs that a new view tells of."""
+"""Maximum number of views listed in `NewView.lineage`."""
 
 
 class ViewPart(msgspec.Struct, array_like=True, tag=70, frozen=True, gc=False):
-    """A message of the part that decides views. It is Multi-Paxos, unchanged."""
+    """An envelope for a message of the embedded Multi-Paxos instance that decides views."""
 
     sender: NodeId
     message: ViewMessage
 
 
 class Canvass(msgspec.Struct, array_like=True, tag=71, frozen=True, gc=False):
-    """May I ask for another view? Nothing has changed yet. [Raft dissertation, 9.6: pre-vote]
+    """A request for support, sent before proposing a view change. [Raft dissertation, 9.6]
 
-    Only who hears a majority answer may go on, so a deaf node, which thinks that all others are gone, changes nothing.
+    The sender needs replies from a majority, so a node behind an inbound partition cannot disrupt the view.
     """
 
     sender: NodeId
     campaign: int
-    """Tells the answers to one question from those to another."""
+    """An ID that matches replies to this request."""
     epoch: FromOne
-    """The view that is to be replaced."""
+    """The view to replace."""
     takes_over: bool
-    """True: the sender wants to be primary. False: it is, and wants other backups."""
+    """True if the sender wants to become the primary, and False if it is the primary and is changing its backups."""
 
 
 class Support(msgspec.Struct, array_like=True, tag=72, frozen=True, gc=False):
-    """The answer to Canvass."""
+    """The reply to a `ViewPreVote`."""
 
     sender: NodeId
     campaign: int
     granted: bool
-    """False: I hear the primary, or I know of a later view."""
+    """False if the sender knows of a later view, or if a takeover would depose a live primary."""
 
 
 class ViewWanted(msgspec.Struct, array_like=True, tag=73, frozen=True, gc=False):
-    """To the leader of the view log: propose this change of the view."""
+    """A request that the view log's leader propose an encoded `ViewChange`."""
 
     sender: NodeId
     change: Annotated[bytes, Meta(max_length=1024)]
 
 
 class ViewTold(msgspec.Struct, array_like=True, tag=74, frozen=True, gc=False):
-    """The view log up to `slot` is truncated here. This is what it has led to."""
+    """The view as of `slot`, sent in place of compacted view log entries."""
 
     sender: NodeId
     slot: FromZero
@@ -65,28 +62,27 @@ class ViewTold(msgspec.Struct, array_like=True, tag=74, frozen=True, gc=False):
 
 
 class ViewDecided(msgspec.Struct, array_like=True, tag=84, frozen=True, gc=False):
-    """From the leader of the view log, the moment it knows: this view is decided. Multi-Paxos tells it too, but up to a
-    tick later, and clients are waiting."""
+    """An immediate notice of a decided view, which Multi-Paxos itself would announce up to a tick later."""
 
     sender: NodeId
     view: View
 
 
 class NewView(msgspec.Struct, array_like=True, tag=75, frozen=True, gc=False):
-    """I am the primary of this view. To its backups, and to those that could join it."""
+    """The primary's announcement of its view, sent to both backups and nodes that may join."""
 
     sender: NodeId
     view: View
     start: FromZero
-    """Every slot below is committed. Whoever is a member of the view holds them."""
+    """The end (exclusive) of the committed prefix, which every member of the view stores."""
     stop: FromZero
-    """I held the slots below when the view began. What others hold from here on, from lower epochs, is void."""
+    """The end (exclusive) of the primary's log when the view began. Older entries beyond it are discarded."""
     lineage: Annotated[tuple[tuple[FromOne, FromZero], ...], Meta(max_length=LINEAGE_MAX)] = ()
-    """(epoch, stop) of the last epochs, this one last. Mode no-partitions finds with it that two primaries served."""
+    """The `(view number, stop)` of recent views, oldest first. No-partitions mode uses it to detect a split brain."""
 
 
 class Update(msgspec.Struct, array_like=True, tag=76, frozen=True, gc=False):
-    """Store these commands, in these slots."""
+    """The primary's request to store commands in the slots starting at `slot`."""
 
     sender: NodeId
     epoch: FromOne
@@ -94,12 +90,12 @@ class Update(msgspec.Struct, array_like=True, tag=76, frozen=True, gc=False):
     values: bytes
     """Encoded commands, exactly as they arrived."""
     commit: Reached
-    """Every slot up to here is committed."""
+    """The last slot of the primary's committed prefix."""
     count: Count = 1
 
 
 class Ack(msgspec.Struct, array_like=True, tag=77, frozen=True, gc=False):
-    """I have every slot up to `slot` durably: committed ones, and those of this epoch."""
+    """An acknowledgment that every slot up to `slot` is durable, and either committed or from this view."""
 
     sender: NodeId
     epoch: FromOne
@@ -107,14 +103,14 @@ class Ack(msgspec.Struct, array_like=True, tag=77, frozen=True, gc=False):
 
 
 class Deposed(msgspec.Struct, array_like=True, tag=78, frozen=True, gc=False):
-    """You speak for an epoch that is over: this is the view I know."""
+    """A rejection of a stale primary, with the later view that the sender knows of."""
 
     sender: NodeId
     view: View
 
 
 class Commit(msgspec.Struct, array_like=True, tag=79, frozen=True, gc=False):
-    """Every slot up to `slot` is committed. Sent when no Update carries it."""
+    """A notice that all slots up to `slot` are committed, sent when no `Update` carries it."""
 
     sender: NodeId
     epoch: FromOne
@@ -122,32 +118,32 @@ class Commit(msgspec.Struct, array_like=True, tag=79, frozen=True, gc=False):
 
 
 class Standing(msgspec.Struct, array_like=True, tag=80, frozen=True, gc=False):
-    """Are you there? And how I am. Or the answer to it, which proves that the link works in both directions."""
+    """A liveness probe or its reply, with the sender's status. A reply proves that the link works both ways."""
 
     sender: NodeId
     is_answer: bool
     epoch: FromOne
-    """The highest view that the sender knows."""
+    """The highest view that the sender knows of."""
     entered: FromOne
-    """The view whose updates it takes."""
+    """The view whose updates the sender accepts."""
     serving: bool
-    """It is the primary of `epoch` and takes commands."""
+    """Whether the sender is the active primary of `view_number`."""
     able: bool
-    """It could be a member of a view: its disk is not full, nothing that it held has rotted, and it is not leaving."""
+    """Whether the sender can be in a view. See `PrimaryBackup.is_eligible`."""
     adu: Reached
     first: FromZero
-    """First slot that the sender can still tell from its log."""
+    """The first slot that the sender can serve from its log."""
     lag_ms: int
-    """Disk progress: age of the sender's oldest unfinished write, 0 when all is written."""
+    """Age of the sender's oldest pending write, or 0 if there is none."""
 
 
 class Resign(msgspec.Struct, array_like=True, tag=81, frozen=True, gc=False):
-    """I was the primary of `epoch` and no longer serve; the head of the queue should, now."""
+    """A notice that the primary has stepped down, so its successor can take over immediately."""
 
     sender: NodeId
     epoch: FromOne
     is_leaving: bool
-    """The process ends: the next view should do without it."""
+    """Whether the sender is shutting down and should be left out of the next view."""
 
 
 Message = (

@@ -1,4 +1,4 @@
-"""What the other nodes have said of themselves, and who of them could be in a view. Times are engine time."""
+"""Peer status tracking and the selection of view members. Times are in engine time."""
 
 from collections.abc import Iterable
 
@@ -10,23 +10,23 @@ from paxos_twisted.consensus.primary_backup.view import Epoch, View
 
 
 class Peer:
-    """What another node said of itself last."""
+    """The last status that a peer reported."""
 
     __slots__ = ("able", "adu", "ceded", "epoch", "is_known", "serving")
 
     def __init__(self) -> None:
         self.is_known = False
-        """It was heard since this node started."""
+        """Whether the peer has sent a heartbeat since this node started."""
         self.epoch: Epoch = 0
         self.serving = False
         self.able = True
         self.adu: Slot = NO_SLOT
         self.ceded: Epoch = 0
-        """It gave up this epoch by itself: it is not the one to open the next."""
+        """The view in which the peer resigned as primary. It is passed over for the next one."""
 
 
 class Peers:
-    """All other nodes, by id in `of`."""
+    """The status of all peers."""
 
     def __init__(self, node: NodeId, others: Iterable[NodeId], failure_detector: FailureDetector) -> None:
         self.node = node
@@ -34,7 +34,7 @@ class Peers:
         self.failure_detector = failure_detector
 
     def on_standing(self, standing: Standing) -> None:
-        """A node has told how it stands."""
+        """Update a peer's status from its heartbeat."""
         peer = self.of[standing.sender]
         peer.is_known = True
         peer.epoch = standing.epoch
@@ -42,13 +42,13 @@ class Peers:
         peer.adu = standing.adu
 
     def is_there(self, node: NodeId) -> bool:
-        """Whether it is heard, and could be a member of a view."""
+        """Return whether `node` is unsuspected and eligible to be in a view."""
         return node in self.failure_detector.connected() and self.of[node].able
 
-    # Who follows a primary that is gone
+    # Succession
 
     def rank(self, view: View) -> int:
-        """How many are before this node in the queue, the primary included, that could be primary instead."""
+        """Count the members ahead of this node in `view` that are available and have not resigned."""
         rank = 0
         for node in view.members:
             if node == self.node:
@@ -57,23 +57,26 @@ class Peers:
         return rank
 
     def successors(self, view: View) -> tuple[NodeId, ...]:
-        """This node as primary, and whoever of the view is there; who has just resigned comes last."""
+        """Return the members for a takeover: this node, then the available members, with a resigned primary last."""
         there = [node for node in view.members if node != self.node and self.is_there(node)]
         there.sort(key=lambda node: self.of[node].ceded >= view.epoch)
         return (self.node, *there)
 
     def know_no_later(self, view: View) -> bool:
-        """Whether all members were heard since this node started, and none knows a later view."""
+        """Return whether all other members of `view` have reported since startup and none knows of a later view."""
         others = [self.of[node] for node in view.members if node != self.node]
         return all(peer.is_known and peer.epoch <= view.epoch for peer in others)
 
-    # Whom a primary wants
+    # Backup selection
 
     def wanted_by(self, primary: Primary, committed: Slot, now_ms: int, patience_ms: int) -> tuple[NodeId, ...]:
-        """The view as it should be: who is there and keeps up; and behind them who holds every slot up to `committed`.
+        """Return the desired view members: this node, its healthy backups, then the nodes ready to join.
 
         Args:
-            patience_ms: so long a node may owe answers, if others are faster.
+            primary: The primary's replication state.
+            committed: The slot that a joining node must have acknowledged.
+            now_ms: The engine time.
+            timeout_ms: The time for which the slowest node may delay commits.
         """
         stay = [node for node in primary.view.queue if self.keeps_up(primary, node, now_ms, patience_ms)]
         join = [
@@ -86,10 +89,10 @@ class Peers:
         return (self.node, *stay, *join)
 
     def keeps_up(self, primary: Primary, node: NodeId, now_ms: int, patience_ms: int) -> bool:
-        """Whether it is there, and does not hold up the others for longer than `patience_ms`."""
+        """Return whether `node` is available and has not been delaying commits for longer than `timeout_ms`."""
         if not self.is_there(node):
             return False
         owing_since_ms = primary.followers[node].owing_since_ms
         if owing_since_ms is None or now_ms - owing_since_ms <= patience_ms:
             return True
-        return primary.slowest() != node  # others are no better
+        return primary.slowest() != node  # Only the slowest node is blamed.

@@ -1,4 +1,4 @@
-"""This node as primary: it gives slots to commands, sends them to all, and commits what everybody has."""
+"""The primary role: assigning slots, replicating entries and committing them once all backups acknowledge."""
 
 from collections import deque
 from typing import TYPE_CHECKING
@@ -18,39 +18,39 @@ if TYPE_CHECKING:
 
 
 class Serving:
-    """The part of one replica that serves as primary, or would."""
+    """The component that replicates commands while this node is the primary."""
 
     def __init__(self, replica: "PrimaryBackup") -> None:
         self.replica = replica
         self.outbox = replica.outbox
         self.log = replica.log
         self.primary: Primary | None = None
-        """Set while this node serves."""
+        """The replication state while this node is the active primary, and None otherwise."""
         self.alpha = min(replica.settings.alpha, ALPHA_MAX)
         self.intake = Intake(self.alpha, replica.limits.run_bytes)
         self._commit_told = NO_SLOT
-        self._own_from: Slot = 0  # the first slot that was given to a command of a client of this node
-        self._own_bytes: deque[tuple[Slot, int]] = deque()  # (slot after the last, bytes) of open entries
+        self._own_from: Slot = 0  # Earlier slots were inherited from a previous primary.
+        self._own_bytes: deque[tuple[Slot, int]] = deque()  # The (stop slot, size) of each uncommitted entry.
         self._open_bytes = 0
         self._patient_until_ms = 0
 
     @property
     def waiting(self) -> int:
-        """Commands queued or open here."""
+        """The number of client commands that are queued or in flight."""
         if self.primary is None:
             return 0
         return self.intake.count + max(self.primary.end - max(self.log.adu, self._own_from - 1), 0)
 
     @property
     def open_runs(self) -> int:
-        """Entries that are not committed."""
+        """The number of uncommitted entries."""
         return len(self._own_bytes)
 
     def open(self, view: View) -> None:
-        """Become (or stay) primary, in an epoch that this incarnation has asked for, or was named for.
+        """Become or remain the primary, in a view that this incarnation requested or was designated for.
 
-        What this node holds above `adu` may have been committed: every slot that was, it holds, because it was a member
-        of the view before. So it makes all of it its own, under the new epoch, before anything else.
+        As a member of the previous view, this node stores every committed slot, but it may not know which entries after
+        `adu` were committed. It therefore replicates all of them again in the new view before any new command.
         """
         replica, log, outbox = self.replica, self.log, self.outbox
         end = log.end
@@ -59,7 +59,7 @@ class Serving:
         if self.primary is None:
             self._own_from = end + 1
         primary = Primary(replica.node, view, start, end, replica.others, replica.settings.phase2_ms)
-        primary.is_filled = self.primary is not None  # it goes on: nothing is taken over
+        primary.is_filled = self.primary is not None  # A continuing primary inherits nothing.
         self.primary = primary
         self._own_bytes.clear()
         self._open_bytes = 0
@@ -70,8 +70,8 @@ class Serving:
         if replica.views.needs_majority:
             outbox.send(replica.others, new_view)
         else:
-            # Nobody but this node's disk knows of its epoch: it must not be used again after a crash. So the view
-            # waits for the disk, and the updates for the first answer to it.
+            # Only the local disk records this view number, which must not be reused after a crash. NewView therefore
+            # waits for the write, and updates wait for each backup's first acknowledgment.
             outbox.send_after(replica.others, new_view)
             for follower in primary.followers.values():
                 follower.is_sent = False
@@ -84,14 +84,14 @@ class Serving:
         self.advance(primary)
 
     def new_view(self, primary: Primary) -> NewView:
-        """What the others are told of it."""
+        """Build the announcement of the primary's view."""
         lineage = () if self.replica.views.needs_majority else tuple(self.replica.lineage)
         return NewView(self.replica.node, primary.view, primary.start, primary.stop, lineage)
 
-    # Commands
+    # Replication
 
     def pump(self, primary: Primary) -> None:
-        """Give slots to queued commands while the window has room, store them and send them to all, in parallel."""
+        """Assign slots to the queued commands that fit in the window, and persist and send them in parallel."""
         epoch = primary.view.epoch
         before = primary.end
         while self.intake.count:
@@ -108,14 +108,14 @@ class Serving:
             self.outbox.when_durable(self._on_held, (epoch, primary.end))
 
     def _hold(self, entry: Entry) -> None:
-        """The primary's own copy."""
+        """Append an entry to the local log and count it against the window."""
         self.log.put(entry)
         self.replica.persist_held(entry)
         self._own_bytes.append((entry.stop, len(entry.body)))
         self._open_bytes += len(entry.body)
 
     def _on_held(self, held: tuple[Epoch, Slot]) -> None:
-        """What is written here counts for the commitment."""
+        """Count a durable local write as the primary's own acknowledgment."""
         epoch, slot = held
         primary = self.primary
         if primary is not None and epoch == primary.view.epoch and slot > primary.acked:
@@ -123,7 +123,7 @@ class Serving:
             self.advance(primary)
 
     def _send_update(self, primary: Primary, entry: Entry) -> None:
-        """A new entry goes to all that have been sent everything before it; the others get it in their turn."""
+        """Send a new entry to the followers that are ready for it. The rest receive it through `stream`."""
         receivers: list[NodeId] = []
         window = self.replica.limits.window_bytes
         for node, follower in primary.followers.items():
@@ -138,7 +138,7 @@ class Serving:
         return Update(self.replica.node, primary.view.epoch, entry.slot, entry.body, self.log.adu, entry.count)
 
     def stream(self, primary: Primary, node: NodeId, follower: Follower) -> None:
-        """Send `node` what it has not been sent, as far as there is room."""
+        """Send `node` its unsent entries, up to its flow control window."""
         if not follower.is_sent or follower.next > primary.end:
             return
         if follower.next < self.log.first:
@@ -152,7 +152,7 @@ class Serving:
                 self.replica.told_bytes += len(entry.body)
 
     def on_link_up(self, node: NodeId) -> None:
-        """What was sent to `node` before is lost. Clients may wait for it, so it is sent again at once."""
+        """Immediately retransmit everything that may have been lost with the previous connection to `node`."""
         primary = self.primary
         if primary is None or not (follower := primary.followers[node]).is_sent:
             return
@@ -163,7 +163,7 @@ class Serving:
             self.stream(primary, node, follower)
 
     def on_ack(self, ack: Ack) -> None:
-        """A node has more than before."""
+        """Record a follower's progress, advance the commit point and send more entries."""
         primary = self.primary
         if primary is None or ack.epoch != primary.view.epoch or ack.slot > primary.end:
             return
@@ -182,7 +182,7 @@ class Serving:
                 self.replica.settle()
 
     def advance(self, primary: Primary) -> None:
-        """Commit what everybody has, and answer for it."""
+        """Commit the slots that all required nodes have acknowledged, and refill the window."""
         commit = primary.committed()
         if commit > self.log.adu:
             self.replica.commit(commit)
@@ -193,14 +193,14 @@ class Serving:
             primary.is_filled = True
             self.outbox.out.events.append(FillEnded(primary.view.epoch))
 
-    # Duties, and the end of them
+    # Timers and stepping down
 
     def on_full_disk(self) -> None:
-        """A primary first hears whether the others have space."""
+        """Start a grace period in which to learn whether the backups have free space."""
         self._patient_until_ms = self.replica.now_ms + 2 * self.replica.settings.heartbeat_ms
 
     def on_tick(self, primary: Primary) -> None:
-        """Reach the view, have a working disk, repeat what was not answered."""
+        """Step down if necessary. Otherwise, retransmit overdue entries and announce the commit point."""
         replica = self.replica
         cause = self._cause_to_stop(primary)
         if cause:
@@ -227,7 +227,7 @@ class Serving:
             and not replica.hears_majority()
             and primary.required - replica.failure_detector.connected()
         ):
-            return "quorum"  # it can neither commit nor get another view; somebody else may be able to
+            return "quorum"  # This node can neither commit nor change the view, but another node might.
         if (
             replica.disk is DiskState.FULL
             and replica.now_ms >= self._patient_until_ms
@@ -235,11 +235,11 @@ class Serving:
         ):
             return "disk-full"
         if replica.disk_lag_ms > replica.settings.disk_slow_ms and replica.with_quick_disk(primary.view.queue):
-            return "disk-slow"  # this node's disk holds all up, and some backup's does not
+            return "disk-slow"  # The local disk is the bottleneck, and a backup has a faster one.
         return ""
 
     def step_down(self, cause: str) -> None:
-        """Stop serving. Clients are answered from committed slots only, so nothing said so far becomes untrue."""
+        """Stop serving. This is always safe, because clients only receive results from committed slots."""
         replica, primary = self.replica, self.primary
         if primary is None:
             return
@@ -261,7 +261,7 @@ class Serving:
         replica.lose_leader(lost.get(cause, "round"))
 
     def check_invariants(self) -> None:
-        """What must hold between any two inputs."""
+        """Assert that the replication state is consistent with the view and the log."""
         replica, primary = self.replica, self.primary
         assert self._open_bytes == sum(size for _, size in self._own_bytes)
         if primary is None:

@@ -1,9 +1,7 @@
-"""The primary-backup engine: one node's log, the views that it knows, and how the others stand.
+"""The primary-backup engine, which combines the primary role, backup role and view changes.
 
-`serving` is its part as primary, `backup` that as backup, `asking` how it comes to another view, `heartbeats` how it
-learns who serves. `docs/engines.md` says why it is safe. A slot is committed when all members of the view have it
-durably; who the members are, and who is primary, a majority of all nodes decides with Multi-Paxos (`views`).
-[rules 80-83; Lamport, Malkhi, Zhou, Vertical Paxos and Primary-Backup Replication, section 4]
+A slot is committed when it is durable on all members of the view. A majority of the cluster decides each view with
+Multi-Paxos. [rules 80-83; Lamport, Malkhi, Zhou, Vertical Paxos and Primary-Backup Replication, section 4]
 """
 
 from collections import deque
@@ -50,12 +48,23 @@ from paxos_twisted.consensus.read_index import Lead
 from paxos_twisted.consensus.records import Entered, Header, Held, LogRecord
 
 NOBODY_COUNTS = View(0, ())
-"""The view of a node that has entered none."""
+"""The placeholder for a node that has not entered any view."""
 
 
 class PrimaryBackup(LogMember):
-    """One replica. See `paxos_twisted.consensus.engine.Engine` for the contract, and `MultiPaxos` for the arguments.
-    `named`: see `first_view`."""
+    """A primary-backup replica, which implements `Engine`.
+
+    Args:
+        node: This node's ID.
+        members: The IDs of all members, including this node.
+        settings: The cluster's engine settings.
+        rng: The engine's only source of randomness.
+        entries: The readable log records, in order.
+        lost: The headers of corrupt records.
+        snapshot: The slot of the durable snapshot, or `NO_SLOT`.
+        applied: The same as `snapshot`, or `NO_SLOT` if the snapshot is unreadable.
+        member_order: The members as listed by the last reconfiguration, which determines the first view.
+    """
 
     name = "primary-backup"
     message_type: Any = Message
@@ -85,17 +94,19 @@ class PrimaryBackup(LogMember):
         else:
             self.views = AssumedViews(node, self.members, restored)
         self.nonce = rng.getrandbits(62) or 1
-        """Names this incarnation in the views that it asks for."""
+        """The ID of this incarnation in the views that it requests."""
         self.entered: View = restored.entered or NOBODY_COUNTS
-        """The view whose updates this node takes; its epoch never goes down, also across restarts. It has no
-        members if its record has rotted: then the node takes no updates until a primary tells a view again."""
+        """The view whose updates this node accepts. Its number never decreases, even across restarts.
+
+        If its record is corrupt, it has no members, and the node accepts no updates until it receives a `NewView`.
+        """
         if self.views.needs_majority and restored.lost_epoch > self.entered.epoch:
             self.entered = View(restored.lost_epoch, ())
         self.lineage: deque[tuple[Epoch, Slot]] = deque(restored.lineage, LINEAGE_MAX)
         self.is_diverged = False
-        """Mode no-partitions: this node has committed what the primary of a later epoch does not have."""
+        """Whether this node has committed slots that a later primary lacks. Only possible in no-partitions mode."""
         self.is_leaving = False
-        """It is about to stop."""
+        """Whether this node is shutting down."""
         self.peers = Peers(node, self.others, self.failure_detector)
         self.leadership = Leadership(node)
         self.backup = Backup(self)
@@ -103,47 +114,47 @@ class PrimaryBackup(LogMember):
         self.asking = Asking(self, rng)
         self.heartbeats = Heartbeats(self)
 
-        self.views.drain()  # what the log says
+        self.views.drain()  # Replay the recovered view log.
         self.view = self.views.view
-        """The newest view that this node knows."""
+        """The latest view that this node knows of."""
         if self.entered.members and self.entered.epoch > self.view.epoch:
             self.view = self.entered
             self.views.adopt(self.entered)
         self.view_changes = 0
-        """Views that began since this node started."""
-        self._refused: set[NodeId] = set()  # whose process has ended, as far as the transport knows
+        """The number of view changes since startup."""
+        self._refused: set[NodeId] = set()  # Peers that refuse connections.
         self.outbox.out.decided.extend(restored.decided)
 
-    # What others may ask
+    # Properties
 
     @property
     def primary(self) -> Primary | None:
-        """Set while this node serves as primary."""
+        """The replication state while this node is the active primary, and None otherwise."""
         return self.serving.primary
 
     @property
     def adu(self) -> Slot:
-        """Every slot up to here is committed, known, and given out to be applied; never goes down."""
+        """The last slot of the committed prefix that has been delivered to the driver. It never decreases."""
         return self.log.adu
 
     @property
     def log_first(self) -> Slot:
-        """The first slot that this node can still tell."""
+        """The first slot that has not been compacted."""
         return self.log.first
 
     @property
     def round(self) -> int:
-        """The epoch of the newest view that this node knows, in the words of the engine contract."""
+        """The latest view number, which serves as the round in the `Engine` interface."""
         return self.view.epoch
 
     @property
     def leader(self) -> NodeId:
-        """The primary, if it is known to serve; else NO_NODE."""
+        """The active primary, or `NO_NODE` if none is known."""
         return self.leadership.leader
 
     @property
     def role(self) -> str:
-        """primary; candidate: asks for a view to be primary; backup; joining: in no view; diverged."""
+        """One of "primary", "candidate", "backup", "joining" (not in the view) or "diverged"."""
         if self.is_diverged:
             return "diverged"
         if self.primary is not None:
@@ -154,18 +165,21 @@ class PrimaryBackup(LogMember):
 
     @property
     def takes_commands(self) -> bool:
-        """This node serves as primary."""
+        """Whether this node is the active primary."""
         return self.serving.primary is not None
 
     @property
     def waiting(self) -> int:
-        """Commands queued or open here."""
+        """The number of client commands that are queued or in flight."""
         return self.serving.waiting
 
     @property
     def lead(self) -> Lead | None:
-        """As in the contract. Whoever is primary after this one must be among those without whom nothing is committed;
-        and what this one held when its epoch began may have been committed, and answered, before."""
+        """The primary's ReadIndex claim, or None on other nodes.
+
+        All required peers must confirm it, because any of them could be the next primary. The read index includes
+        inherited slots, which a previous primary may have acknowledged.
+        """
         primary = self.serving.primary
         if primary is None:
             return None
@@ -174,12 +188,12 @@ class PrimaryBackup(LogMember):
 
     @property
     def able(self) -> bool:
-        """This node could be a member of a view, and primary."""
+        """Whether this node can be in a view: it is not stopping, out of disk space, corrupt or diverged."""
         return not (self.is_leaving or self.disk is DiskState.FULL or self.log.damaged or self.is_diverged)
 
     @property
     def lack(self) -> str:
-        """As in the contract. In mode no-partitions the word of the primary is enough: nobody else may know more."""
+        """The reason this node has not caught up, or "" if it has."""
         if self.is_diverged:
             return "this node has committed what the primary does not have"
         if self.log.damaged:
@@ -189,7 +203,7 @@ class PrimaryBackup(LogMember):
     # Inputs
 
     def on_message(self, src: NodeId, message: Message) -> None:
-        """Take a message from peer `src`; `message.sender` was checked against the connection."""
+        """Dispatch a message from peer `src`. The transport has already verified `message.sender`."""
         match message:
             case Update():
                 self.backup.on_update(message)
@@ -224,7 +238,7 @@ class PrimaryBackup(LogMember):
                 assert_never(message)
 
     def on_propose(self, batch: Batch) -> None:
-        """Queue commands if this node serves; else hand them back."""
+        """Queue a batch if this node is the primary and has capacity, and reject it otherwise."""
         serving, primary = self.serving, self.serving.primary
         if (
             primary is not None
@@ -237,14 +251,14 @@ class PrimaryBackup(LogMember):
             self.refuse(batch)
 
     def on_persisted(self, write_no: int) -> None:
-        """Writes up to `write_no` are durable: what is held here counts now, like what the backups hold."""
+        """Mark writes up to `write_no` as durable, in both the command log and the view log."""
         self.outbox.on_persisted(write_no)
         self.outbox.hear_self()
         self.views.on_persisted(write_no)
         self.settle()
 
     def on_link(self, node: NodeId, state: LinkState) -> None:
-        """The transport saw the connection to `node` change."""
+        """Handle a change in the connection to `node`."""
         self.views.on_link(node, state)
         self.leadership.on_link(node, state is LinkState.UP)
         super().on_link(node, state)
@@ -259,7 +273,11 @@ class PrimaryBackup(LogMember):
         self.settle()
 
     def on_disk(self, state: DiskState) -> None:
-        """A full disk: store nothing, and be primary only if nobody else could; then reads go on."""
+        """Update the disk state.
+
+        A node with a full disk stores nothing. It remains the primary, to serve reads, only if no backup can replace
+        it.
+        """
         if state is self.disk:
             return
         self.disk = state
@@ -270,13 +288,13 @@ class PrimaryBackup(LogMember):
         self.settle()
 
     def begin_under(self, leader: NodeId) -> None:
-        """The log is new: `leader` serves in the first view, and the others let it."""
+        """Designate the primary of a new log's first view."""
         self.views.begin_under(leader)
         self.asking.begin_under(leader)
         self.settle()
 
     def resign(self, cause: str) -> None:
-        """Hand over to the head of the queue, and do not seek to be primary for two detector delays."""
+        """Step down in favor of the first backup, and do not take over for two failure detector timeouts."""
         self.asking.pause(2 * self.failure_detector.delay_ms)
         if cause == "stopping":
             self.is_leaving = True
@@ -285,21 +303,22 @@ class PrimaryBackup(LogMember):
         self.settle()
 
     def on_snapshot(self, slot: Slot) -> None:
-        """A durable snapshot covers every slot up to `slot`: forget what is far enough behind."""
+        """Compact the entries that the durable snapshot at `slot` covers, except for a short tail."""
         self._truncate(self.first_to_keep(slot))
         self.settle()
 
     def on_installed(self, slot: Slot) -> None:
-        """The state of a peer after `slot` was installed here and is durable."""
+        """Resume from a peer's durable snapshot at `slot`."""
         if slot > self.log.adu:
-            self.serving.step_down("view")  # what is open here will not be applied slot by slot: hand it back
+            # Return the in-flight commands, whose slots will not be applied individually.
+            self.serving.step_down("view")
             self.log.skip_to(slot)
         self._truncate(slot + 1)
         self.backup.go_on()
         self.settle()
 
     def _truncate(self, first: Slot) -> None:
-        """Forget the slots below `first`, and the records about them, but for what must survive."""
+        """Compact the entries and records below `first`, preserving the view state."""
         self.log.drop_below(first)
         if first <= 0 or not self.views.may_truncate:
             return
@@ -310,7 +329,7 @@ class PrimaryBackup(LogMember):
         self.truncate_below(first)
 
     def on_tick(self, now_ms: int) -> None:
-        """Time goes on."""
+        """Advance the clock and run the heartbeat, view change and catch-up timers."""
         self.views.on_tick(now_ms)
         self.pass_time(now_ms)
         if self.is_beat():
@@ -321,14 +340,14 @@ class PrimaryBackup(LogMember):
             self.lose_leader("suspect")
         self.settle()
         self.asking.act()
-        if self.serving.primary is None:  # who holds everything, though it may not know yet that it is committed
+        if self.serving.primary is None:  # The primary already has every committed slot.
             self.ask_if_behind()
         self.heartbeats.look_where_others_are()
         self.mark_if_idle()
         self.settle()
 
     def status(self) -> dict[str, Any]:
-        """Role, view, how far the backups are, for /status."""
+        """Return the engine's `/status` fields."""
         common, primary, held_to = super().status(), self.primary, self.log.entries.stop - 1
         return {
             "role": {"primary": "leader", "candidate": "candidate"}.get(self.role, "follower"),
@@ -355,7 +374,7 @@ class PrimaryBackup(LogMember):
         }
 
     def status_of(self, node: NodeId) -> dict[str, Any]:
-        """And whether it could be in a view, and how much it has."""
+        """Return the `/status` fields for one peer, including its role and acknowledged slot."""
         backups = {} if self.primary is None else self.primary.followers
         return super().status_of(node) | {
             "able": self.peers.of[node].able,
@@ -369,7 +388,7 @@ class PrimaryBackup(LogMember):
         return "primary" if node == self.view.primary else "backup"
 
     def check_invariants(self) -> None:
-        """What must hold between any two inputs."""
+        """Assert the invariants that hold between inputs."""
         self.log.check_invariants()
         self.views.check_invariants()
         self.serving.check_invariants()
@@ -380,13 +399,13 @@ class PrimaryBackup(LogMember):
     # Views
 
     def settle(self) -> None:
-        """Take new views, and all that follows from them, until there is nothing new."""
+        """Handle newly decided views until the view service has no more."""
         while views := self.views.drain():
             for view in views:
                 self.on_view(view)
 
     def on_view(self, view: View) -> None:
-        """There is a later view."""
+        """Adopt `view` if it is newer, and start or stop serving as the primary accordingly."""
         if view.epoch <= self.view.epoch:
             return
         before, self.view = self.view, view
@@ -395,7 +414,7 @@ class PrimaryBackup(LogMember):
         self.view_changes += 1
         self.outbox.out.events.append(ViewChanged(view.epoch, view.primary, view.queue))
         is_mine = view.primary == self.node and view.nonce == self.nonce
-        is_over = view.epoch < self.leadership.epoch  # somebody serves in a later one; this was decided long ago
+        is_over = view.epoch < self.leadership.epoch  # A later view already has an active primary.
         if is_mine and not is_over and (self.able or self.primary is not None):
             self.serving.open(view)
             return
@@ -405,53 +424,56 @@ class PrimaryBackup(LogMember):
         self.leadership.lost_ms = self.now_ms
 
     def enter(self, view: View, stop: Slot) -> None:
-        """Obey the primary of `view` from now on, and nobody of a lower epoch any more."""
+        """Accept updates only from the primary of `view`, and discard uncommitted entries from `stop` onward."""
         if view.epoch == self.entered.epoch:
-            stop = ENDLESS  # again, as the record has rotted: the primary counts on what this node holds
+            stop = ENDLESS  # Re-entering after record corruption. The primary relies on the existing entries.
         self.log.void_from(stop)
         self.entered = view
         self.lineage.append((view.epoch, stop))
         self.outbox.persist(Entered(view.epoch, view.members, view.nonce, stop))
 
     def persist_held(self, entry: Entry) -> None:
-        """Write what this node holds."""
+        """Write an entry to the log, along with the current `adu`."""
         self.marked = self.log.adu
         self.outbox.persist(Held(entry.epoch, entry.slot, entry.count, entry.body, self.log.adu))
 
     def commit(self, slot: Slot) -> None:
-        """Every slot up to `slot` is here and committed: give it out."""
+        """Commit and deliver all slots up to `slot`."""
         was_damaged = bool(self.log.damaged)
         self.outbox.out.decided.extend(self.log.commit(slot))
         self.note_healed(was_damaged)
 
     def note_healed(self, was_damaged: bool) -> None:
+        """Emit an event if the last corrupt slot has just been repaired."""
         if was_damaged and not self.log.damaged:
             self.outbox.out.events.append(Healed(self.log.adu))
 
-    # Who is there
+    # Primary tracking
 
     def heartbeat(self) -> Standing:
-        """How do you stand? This is how I do."""
+        """Build a heartbeat request with this node's status."""
         return self.heartbeats.own(is_answer=False)
 
     def follow(self, leader: NodeId, epoch: Epoch) -> None:
-        """`leader` serves in `epoch`."""
+        """Record that `leader` is the active primary of `view_number`."""
         if not self.is_diverged:
             self._note(self.leadership.follow(leader, epoch, self.now_ms))
 
     def lose_leader(self, cause: str) -> None:
-        """Nobody serves any more, as far as this node knows."""
+        """Record that there is no longer an active primary."""
         self._note(self.leadership.lose(cause, self.now_ms))
 
     def _note(self, event: Event | None) -> None:
         if event is not None:
             self.outbox.out.events.append(event)
 
-    # Catching up
+    # Catch-up
 
     def sources(self) -> Collection[NodeId]:
-        """Who may be asked what is committed. In mode no-partitions only the primary whose view we have entered: others
-        may be on another line."""
+        """Return the peers from which committed slots may be fetched.
+
+        In no-partitions mode, only the current primary qualifies, because other peers may have a divergent history.
+        """
         connected = super().sources()
         if self.views.needs_majority:
             return connected

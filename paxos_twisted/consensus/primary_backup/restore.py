@@ -1,4 +1,4 @@
-"""What a node knows after a restart: the log read back into what it held, the view it obeyed, and the view log."""
+"""Reconstruction of the command log, entered view and view log after a restart."""
 
 from collections.abc import Sequence
 
@@ -25,30 +25,30 @@ from paxos_twisted.consensus.records import (
 from paxos_twisted.consensus.runs import Ranges, RunMap
 
 ENDLESS: Slot = 2**60
-"""`Entered.stop` of a record that only repeats which view is obeyed."""
+"""The `ViewEnteredRecord.stop` of a record that restates the current view without discarding entries."""
 
 
 class Restored(msgspec.Struct):
-    """The durable state of a node."""
+    """The state recovered from a node's log."""
 
     log: HeldLog
     decided: list[DecidedRun]
-    """What follows the snapshot and is known to be committed, without a hole: to be applied again."""
+    """The contiguous committed runs after the snapshot, which must be replayed."""
     entered: View | None
-    """The view that the node obeyed last."""
+    """The last view that the node entered, if any."""
     lost_epoch: Epoch
-    """The highest epoch that the node has entered by a record that cannot be read; 0: none."""
+    """The highest view number of a corrupt `ViewEnteredRecord`, or 0 if there is none."""
     lineage: list[tuple[int, Slot]]
-    """(epoch, stop) of the views it obeyed."""
+    """The `(view number, stop)` of each view that the node entered."""
     view_kept: ViewKept | None
-    """What the truncated part of the view log has led to."""
+    """The latest snapshot of the view log, if any."""
     view_records: list[LogRecord]
-    """The records of the view log, for Multi-Paxos to restore itself from."""
+    """The records from which the embedded Multi-Paxos instance is restored."""
     view_lost: list[Header]
 
 
 def restore(entries: Sequence[LogRecord], lost: Sequence[Header], snapshot: Slot, applied: Slot) -> Restored:
-    """Rebuild a node from its log. The arguments are those of `paxos_twisted.consensus.multipaxos.restore.restore`."""
+    """Rebuild a node's state from its log. See `PrimaryBackup` for the arguments."""
     held: RunMap[Entry] = RunMap()
     chosen: RunMap[DecidedRun] = RunMap()
     mark = NO_SLOT
@@ -62,7 +62,7 @@ def restore(entries: Sequence[LogRecord], lost: Sequence[Header], snapshot: Slot
                 held.put(Entry(slot, epoch, values, count))
                 mark = max(mark, adu)
             case Chosen(slot=slot, count=count, values=values):
-                # Written when the node had committed everything below: so this, too, is a mark.
+                # This record is written only when all earlier slots are committed, so it also advances adu.
                 chosen.put(DecidedRun(slot, count, values))
                 mark = max(mark, slot + count - 1)
             case Reached(adu=adu):
@@ -98,11 +98,11 @@ def restore(entries: Sequence[LogRecord], lost: Sequence[Header], snapshot: Slot
         for entry in held.within(log.adu + 1, held.stop):
             log.entries.put(entry)
     if applied != snapshot:
-        unknown.add(0, snapshot + 1)  # a peer has to send one
+        unknown.add(0, snapshot + 1)  # The snapshot must be fetched from a peer.
     for begin, stop in unknown:
         start = max(begin, log.adu + 1)
         if start < stop:
-            # What stands there besides is older than what was lost.
+            # Any readable entries in this range may be older than the corrupt ones.
             log.entries.remove(start, stop)
             log.damaged.add(start, stop)
     return Restored(
@@ -118,7 +118,7 @@ def restore(entries: Sequence[LogRecord], lost: Sequence[Header], snapshot: Slot
 
 
 def _unknown(held: RunMap[Entry], lost: Sequence[Header], snapshot: Slot) -> Ranges:
-    """The slots above the snapshot of which something was written that cannot be read, and nothing newer can."""
+    """Return the slots after the snapshot that have a corrupt record and no readable one that supersedes it."""
     unknown = Ranges()
     for header in lost:
         stop = header.slot + header.count
@@ -132,7 +132,7 @@ def _unknown(held: RunMap[Entry], lost: Sequence[Header], snapshot: Slot) -> Ran
                 unknown.add(slot, end)
             else:
                 end = min(entry.stop, stop)
-                # Epochs in a slot only grow. A committed run that was fetched has none, and may be the newest.
+                # A slot's view number only increases. A catch-up record has none, so it may be the latest.
                 if entry.epoch < header.rnd or header.rnd < 0:
                     unknown.add(slot, end)
             slot = end
@@ -142,7 +142,7 @@ def _unknown(held: RunMap[Entry], lost: Sequence[Header], snapshot: Slot) -> Ran
 def _decided_after(
     applied: Slot, mark: Slot, held: RunMap[Entry], chosen: RunMap[DecidedRun], unknown: Ranges
 ) -> list[DecidedRun]:
-    """The committed runs in (applied, mark] up to the first hole. What a peer told to be committed counts first."""
+    """Return the committed runs in `(applied, recorded_adu]` up to the first gap, preferring catch-up records."""
     decided: list[DecidedRun] = []
     slot = applied + 1
     while slot <= mark:

@@ -1,4 +1,4 @@
-"""When this node asks for another view: as primary, to let nodes go or join; as somebody in the queue, to take over."""
+"""View change policy: a primary adds and removes backups, and a backup takes over from a failed primary."""
 
 from random import Random
 from typing import TYPE_CHECKING
@@ -14,11 +14,11 @@ if TYPE_CHECKING:
     from paxos_twisted.consensus.primary_backup.replica import PrimaryBackup
 
 JOIN_SLOTS = 4096
-"""A node that lags by no more is sent the updates; one that lags by more fetches what is committed first."""
+"""Maximum lag at which the primary streams updates to a node outside the view. Beyond it, the node catches up first."""
 
 
 class Asking:
-    """The part of one replica that judges whether the view is as it should be."""
+    """The component that decides when to request a view change."""
 
     def __init__(self, replica: "PrimaryBackup", rng: Random) -> None:
         self.replica = replica
@@ -26,20 +26,22 @@ class Asking:
         self.succession = Succession(replica.node, replica.quorum_size, rng)
         self.returns = Returns(replica.settings.delay_ms)
         self._electable_from_ms = 0
-        self._refused: Canvass | None = None  # the last one that got a no because a primary served
+        self._refused: Canvass | None = None  # The last pre-vote denied because the primary was live.
 
     @property
     def is_under_way(self) -> bool:
-        """A question, or a view, was asked for."""
+        """Whether a pre-vote or a view change request is pending."""
         return self.replica.views.wanted is not None or self.succession.is_asking
 
     def pause(self, pause_ms: int) -> None:
-        """Do not seek to be primary for so long."""
+        """Suspend takeover attempts for `pause_ms`."""
         self._electable_from_ms = self.replica.now_ms + pause_ms
 
     def begin_under(self, leader: NodeId) -> None:
-        """The seal has named `leader`. It serves in the first view if all its backups are connected. It need not
-        write anything first: nobody names it again after a restart, so it serves there only once."""
+        """Let the designated `leader` serve in the first view, or request a new one if a backup is unavailable.
+
+        Nothing needs to be persisted first. The designation does not survive a restart, so the view is used only once.
+        """
         replica, view = self.replica, self.replica.view
         if not replica.views.needs_majority:
             return
@@ -52,16 +54,17 @@ class Asking:
             self._want(members)
 
     def stop(self) -> None:
-        """There is another view, or this node serves no longer: what was asked before does not matter."""
+        """Abandon any pending pre-vote or view change request."""
         self.succession.end()
         self.replica.views.forget()
 
     def act(self) -> None:
-        """What is due: as primary, views with other backups; as somebody in the queue, to take over."""
+        """Start any view change that is due: a change of backups on the primary, or a takeover on a backup."""
         replica, now_ms = self.replica, self.replica.now_ms
         if not replica.has_started:
             return
-        if self._refused is not None and replica.leader == NO_NODE:  # the other node has only noticed it first
+        # The candidate merely detected the failure first.
+        if self._refused is not None and replica.leader == NO_NODE:
             canvass, self._refused = self._refused, None
             self.on_canvass(canvass)
         if self.succession.is_over(now_ms):
@@ -73,7 +76,7 @@ class Asking:
         else:
             self._take_over_if_due()
 
-    # In the queue
+    # Takeover
 
     def _take_over_if_due(self) -> None:
         replica, view, views = self.replica, self.replica.view, self.replica.views
@@ -98,24 +101,24 @@ class Asking:
             self._want(replica.peers.successors(view))
 
     def _may_assume(self) -> bool:
-        """Mode no-partitions: whether "the head of the queue takes over" can be said by this node.
+        """Return whether this node knows the latest view, as a takeover in no-partitions mode requires.
 
-        Whoever has heard the primary knows the view. Whoever was started again does not: the primary may have changed
-        the view meanwhile. It first hears all members of the view that it knows; the last one to go has the last view.
+        A node that has seen an active primary does. A restarted node may have missed view changes, so it must first
+        hear from all members of its last view. The last member to fail has the latest view.
         """
         return self.replica.leadership.has_met or self.replica.peers.know_no_later(self.replica.view)
 
-    # The question that comes first
+    # Pre-vote
 
     def _canvass(self, takes_over: bool) -> None:
         replica = self.replica
         question = self.succession.ask(replica.view.epoch, takes_over, replica.now_ms, replica.settings.phase1_ms)
         self.outbox.send(replica.others, question)
         if self.succession.is_won():
-            self._ask_for_view()  # a cluster of one
+            self._ask_for_view()  # Single-node cluster.
 
     def on_canvass(self, canvass: Canvass) -> None:
-        """Somebody else asks."""
+        """Grant a pre-vote unless it is for a stale view or would depose a live primary."""
         replica = self.replica
         granted = canvass.epoch >= replica.view.epoch
         is_served = replica.leadership.is_at_work(replica.now_ms, replica.failure_detector.delay_ms)
@@ -124,13 +127,13 @@ class Asking:
         self.outbox.send((canvass.sender,), Support(replica.node, canvass.campaign, granted))
 
     def on_support(self, support: Support) -> None:
-        """An answer to our question."""
+        """Count a pre-vote reply and request the view change on a majority."""
         if self.succession.is_won(support):
             self._ask_for_view()
             self.replica.settle()
 
     def _ask_for_view(self) -> None:
-        """A majority agrees that another view is asked for."""
+        """Request the view change if it is still needed."""
         replica, primary = self.replica, self.replica.serving.primary
         if primary is not None:
             members = self.wanted_members(primary)
@@ -147,19 +150,19 @@ class Asking:
         replica.views.want(ViewChange(replica.view.epoch, members, replica.nonce))
 
     def _at_least_a_majority(self, members: tuple[NodeId, ...]) -> tuple[NodeId, ...]:
-        """These members, if they are a majority. Else nobody leaves the view, and commands wait until others join.
+        """Return `members` if they form a majority. Otherwise, keep all current members, even if commits stall.
 
-        So a majority of the disks has each committed slot, and any majority has a node that can take over. [rule 82]
+        Every committed slot is then on a majority of disks, so any majority has a node that can take over. [rule 82]
         """
         replica = self.replica
         if len(members) >= replica.quorum_size or not replica.views.needs_majority:
             return members
         return (replica.node, *(node for node in replica.view.members if node != replica.node))
 
-    # As primary
+    # Adding and removing backups
 
     def review(self, primary: Primary) -> None:
-        """Ask for another view when a backup is gone, or somebody has caught up."""
+        """Start a view change if a backup has failed or a joining node has caught up."""
         if self.is_under_way or self.replica.now_ms < self.succession.next_ms:
             return
         members = self.wanted_members(primary)
@@ -171,12 +174,12 @@ class Asking:
             self._want_as_primary(primary, members)
 
     def wanted_members(self, primary: Primary) -> tuple[NodeId, ...]:
-        """The view as it should be."""
+        """Return the members that the view should have."""
         return self._at_least_a_majority(self._fit_members(primary))
 
     def _fit_members(self, primary: Primary) -> tuple[NodeId, ...]:
         replica = self.replica
-        # What was held when the epoch began may have been committed before, though this node was not told.
+        # Inherited slots may have been committed without this node's knowledge.
         committed = max(replica.log.adu, primary.stop - 1)
         return replica.peers.wanted_by(primary, committed, replica.now_ms, self._patience_ms)
 
@@ -193,7 +196,7 @@ class Asking:
         self._want(members)
 
     def _admit(self, primary: Primary) -> None:
-        """Bring those that are in no view nearer to it, one step at a time."""
+        """Move each node outside the view through the next step of the join protocol."""
         replica, log = self.replica, self.replica.log
         for node, follower in primary.followers.items():
             if node in primary.view.members:
@@ -216,11 +219,11 @@ class Asking:
                 primary.joining.add(node)
 
     def _lacks_backups(self, primary: Primary) -> bool:
-        """Then a node on a bad link is better than none."""
+        """Return whether so few members are healthy that the rejoin backoff should be ignored."""
         return len(self._fit_members(primary)) < (self.replica.quorum_size if self.replica.views.needs_majority else 2)
 
     def on_view(self, before: View, view: View, refused: set[NodeId]) -> None:
-        """A view has followed another. `refused`: whose process has ended; the others were not heard, or too slow."""
+        """Cancel pending requests after a view change, and back off removed nodes unless they `crashed`."""
         self.stop()
         for node in before.members:
             if node not in view.members and node not in refused:

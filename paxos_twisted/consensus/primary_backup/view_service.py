@@ -1,13 +1,14 @@
-"""Where views come from: decided by a majority (`VotedViews`), or simply assumed (`AssumedViews`).
+"""View services, which decide views by majority (`PaxosViewService`) or unilaterally (`LocalViewService`).
 
-    engine                         VotedViews                                   the others
-      │ want(change)                   │                                            │
-      │ ─────────────────────────────> │ ViewWanted, to the leader of the view log ─>│
-      │                                │ <── ViewPart: Prepare, Accept, Learn … ───> │
-      │ <──────────── drain() -> views │                                            │
+::
 
-The Multi-Paxos engine inside is used unchanged. Its records are wrapped (`ViewLog`), its messages too (`ViewPart`), and
-what waits for one of its writes waits for the write of the whole engine that holds it.
+    engine                   PaxosViewService                                   peers
+      │ ─ request_change() ─────> │ ─ ViewChangeRequest to the view log's leader ─> │
+      │                           │ <── ViewLogMessage: Prepare, Accept, Learn ───> │
+      │ <─ views from drain() ─── │                                                 │
+
+`PaxosViewService` embeds an unmodified Multi-Paxos engine and wraps its records and messages. A message that waits for
+one of its writes is held until the enclosing engine's write is durable.
 """
 
 from collections import deque
@@ -37,92 +38,91 @@ from paxos_twisted.consensus.records import Chosen, Promised, Reached, Truncated
 from paxos_twisted.consensus.settings import Settings as ViewSettings
 
 VIEWS_KEPT_MAX = 1000
-"""Decisions about views after which the log is told their sum, so that they can be forgotten: a node on a bad link can
-cause views for days while no command asks for a snapshot."""
+"""View log slots between its snapshots. A flapping node can grow the view log while the command log is idle."""
 
 VIEWS_OPEN_MAX = 8
-"""Changes of the view that may be under way in the view log. One at a time makes sense; a few can meet there."""
+"""Maximum number of in-flight view changes. There is normally one, but requests can race."""
 
 
 class Views(Protocol):
-    """Decides views. All methods are those of an engine, but for these:"""
+    """The source of new views. The primary-backup engine forwards its inputs to it."""
 
     needs_majority: bool
 
     @property
     def view(self) -> View:
-        """The newest view that it knows."""
+        """The latest known view."""
         ...
 
     def want(self, change: ViewChange) -> None:
-        """Ask for this change until `forget`, or until the epoch is over."""
+        """Request a view change, retrying until it is canceled or the view changes."""
         ...
 
     def forget(self) -> None:
-        """Ask no longer. What was asked for may still come."""
+        """Stop retrying the request. It may still take effect."""
         ...
 
     @property
     def wanted(self) -> ViewChange | None:
-        """What is asked for."""
+        """The view change being requested, if any."""
         ...
 
     def adopt(self, view: View) -> None:
-        """Its primary says so."""
+        """Record a view that the engine has learned from another source."""
         ...
 
     def drain(self) -> list[View]:
-        """Views that are new since the last call. Puts messages and records into the outbox."""
+        """Return the views decided since the last call, and move pending messages and records to the outbox."""
         ...
 
     def on_message(self, src: NodeId, message: ViewPart | ViewWanted | ViewTold) -> None:
-        """Take a message about views."""
+        """Handle a view service message from peer `src`."""
         ...
 
     def on_tick(self, now_ms: int) -> None:
-        """Time goes on."""
+        """Advance the clock."""
         ...
 
     def on_persisted(self, write_no: int) -> None:
-        """Writes of the whole engine up to `write_no` are durable."""
+        """Mark the enclosing engine's writes up to `write_no` as durable."""
         ...
 
     def on_link(self, node: NodeId, state: LinkState) -> None:
-        """The connection to `node` changed."""
+        """Handle a change in the connection to `node`."""
         ...
 
     def on_disk(self, state: DiskState) -> None:
-        """The disk changed."""
+        """Handle a change in the disk's state."""
         ...
 
     def begin_under(self, leader: NodeId) -> None:
-        """The log is new, and `leader` is the first primary."""
+        """Record the first primary of a new log."""
         ...
 
     def resign(self, cause: str) -> None:
-        """The node is about to stop, or was asked to lead nothing."""
+        """Give up leadership of the view log, if there is one."""
         ...
 
     @property
     def may_truncate(self) -> bool:
-        """Whether the log may lose its old records now."""
+        """Whether old log records can safely be deleted."""
         ...
 
     def repeat(self) -> None:
-        """Write again what must survive the truncation of the log."""
+        """Persist the state that must survive log compaction."""
         ...
 
     def status(self) -> dict[str, Any]:
-        """For /status."""
+        """Return the service's `/status` fields."""
         ...
 
     def check_invariants(self) -> None:
-        """What must hold between any two inputs."""
+        """Assert the invariants that hold between inputs."""
         ...
 
 
 class VotedViews:
-    """Views as the commands of a Multi-Paxos log: a majority of all members decides each, in one order for all."""
+    """A view service in which a majority of the cluster orders view changes in a Multi-Paxos log."""
 
     needs_majority = True
 
@@ -155,42 +155,42 @@ class VotedViews:
             node, members, inner_settings, rng, restored.view_records, restored.view_lost, slot, slot
         )
         self._kept_to: Slot = slot
-        self._writes: deque[tuple[int, int]] = deque()  # (number of the view log's write, of the one that holds it)
+        self._writes: deque[tuple[int, int]] = deque()  # Pairs of (inner write_no, enclosing write_no).
         self._wanted: ViewChange | None = None
-        self._asked: NodeId = NO_NODE  # whom we have told of what we want, last
+        self._asked: NodeId = NO_NODE
         self._asked_ms = 0
         self._now_ms = 0
         self._told: list[View] = []
 
     @property
     def view(self) -> View:
-        """The newest view that is decided, as far as this node knows."""
+        """The latest view known to be decided."""
         return self.register.view
 
     @property
     def wanted(self) -> ViewChange | None:
-        """What is asked for."""
+        """The view change being requested, if any."""
         return self._wanted
 
     def want(self, change: ViewChange) -> None:
-        """Ask the leader of the view log for this change, again and again."""
+        """Request a view change from the view log's leader, with retries."""
         self._wanted = change
         self._asked = NO_NODE
 
     def forget(self) -> None:
-        """Ask no longer."""
+        """Stop retrying the request."""
         self._wanted = None
 
     def adopt(self, view: View) -> None:
-        """The view log will say so, too."""
+        """Do nothing, because the view log will deliver the same view."""
 
     def drain(self) -> list[View]:
-        """New views. What Multi-Paxos wants done goes into the outbox."""
+        """Move the embedded engine's output to the outbox and return the new views."""
         self._pursue()
         outbox, node = self.outbox, self.node
         out = self.paxos.take_output()
         for record in out.records:
-            if not isinstance(record, Truncated):  # the whole engine truncates, see `repeat`
+            if not isinstance(record, Truncated):  # The enclosing engine compacts the shared log.
                 assert isinstance(record, Promised | Voted | Chosen | Reached)
                 outbox.persist(ViewLog(record))
         if out.records:
@@ -216,7 +216,7 @@ class VotedViews:
         return views
 
     def _pursue(self) -> None:
-        """Tell the leader of the view log what we want; again when another one leads it, or when it takes long."""
+        """Send the pending request to the view log's leader, and resend it after a leader change or timeout."""
         change, leader = self._wanted, self.paxos.leader
         if change is None or leader == NO_NODE:
             return
@@ -233,7 +233,7 @@ class VotedViews:
             self.paxos.on_propose(Batch(change, 1))
 
     def on_message(self, src: NodeId, message: ViewPart | ViewWanted | ViewTold) -> None:
-        """Take a message about views."""
+        """Handle a view service message from peer `src`."""
         match message:
             case ViewPart(message=part):
                 if part.sender == src:
@@ -243,7 +243,7 @@ class VotedViews:
                     wanted = msgspec.msgpack.decode(change, type=ViewChange)
                 except msgspec.DecodeError:
                     return
-                # A later epoch than ours is fine: the view log puts this change behind the one that we do not know yet.
+                # A later view number is fine, since the log orders this change after the ones not yet seen here.
                 if wanted.epoch >= self.view.epoch and is_sound(wanted.members) and wanted.members[0] == src:
                     self._propose(change)
             case ViewTold(slot=slot, view=view):
@@ -252,7 +252,7 @@ class VotedViews:
     def _on_told(self, slot: Slot, view: View) -> None:
         if slot <= self.paxos.adu:
             return
-        # `drain` follows every input, so the register has applied whatever Multi-Paxos had decided before.
+        # `drain` runs after every input, so the register has applied all earlier decisions.
         if view.epoch > self.view.epoch:
             self.register.view = view
             self._told.append(view)
@@ -266,12 +266,12 @@ class VotedViews:
         return ViewKept(slot, view.epoch, view.members, view.nonce, acceptor.rnd, votes)
 
     def on_tick(self, now_ms: int) -> None:
-        """Time goes on."""
+        """Advance the embedded engine's clock."""
         self._now_ms = now_ms
         self.paxos.on_tick(now_ms)
 
     def on_persisted(self, write_no: int) -> None:
-        """Pass on which of the view log's writes are durable."""
+        """Translate the enclosing engine's write number and report it to the embedded engine."""
         number = 0
         while self._writes and self._writes[0][1] <= write_no:
             number = self._writes.popleft()[0]
@@ -279,73 +279,75 @@ class VotedViews:
             self.paxos.on_persisted(number)
 
     def on_link(self, node: NodeId, state: LinkState) -> None:
-        """The connection to `node` changed."""
+        """Forward a connection change to the embedded engine."""
         self.paxos.on_link(node, state)
 
     def on_disk(self, state: DiskState) -> None:
-        """The disk changed."""
+        """Forward a disk state change to the embedded engine."""
         self.paxos.on_disk(state)
 
     def begin_under(self, leader: NodeId) -> None:
-        """It leads the view log, too."""
+        """Make the first primary the leader of the view log as well."""
         self.paxos.begin_under(leader)
 
     def resign(self, cause: str) -> None:
-        """Lead the view log no longer."""
+        """Give up leadership of the view log."""
         self.paxos.resign(cause)
 
     @property
     def may_truncate(self) -> bool:
-        """Not while a vote about views is unreadable: the row that cannot be read is what reminds us of it."""
+        """Whether no view vote is corrupt. A corrupt record must be kept as the only evidence of its vote."""
         return not self.paxos.acceptor.silent
 
     def repeat(self) -> None:
-        """Write the whole of the view log again, as short as it can be said, and forget its decisions."""
+        """Compact the view log into a single snapshot record."""
         paxos = self.paxos
         paxos.on_snapshot(paxos.adu)
         self.outbox.persist(self._kept(paxos.adu))
         self._kept_to = paxos.adu
 
     def status(self) -> dict[str, Any]:
-        """The view log in short."""
+        """Return the view log's leader, round, `adu` and role."""
         paxos = self.paxos
         return {"leader": paxos.leader, "round": paxos.round, "adu": paxos.adu, "role": paxos.role}
 
     def check_invariants(self) -> None:
-        """Those of Multi-Paxos."""
+        """Assert the embedded engine's invariants and the order of pending writes."""
         self.paxos.check_invariants()
         assert list(self._writes) == sorted(self._writes)
 
 
 class AssumedViews:
-    """Mode no-partitions: whoever wants a view has it. Epochs are counter × 1000 + node, as rounds are, so that two
-    primaries never have the same one and the others can at least tell them apart."""
+    """The view service for no-partitions mode, which grants every request without a vote.
+
+    Like rounds, view numbers are `counter * ROUND_STRIDE + node ID`, so two primaries never share one.
+    """
 
     needs_majority = False
 
     def __init__(self, node: NodeId, members: Sequence[NodeId], restored: Restored) -> None:
         self.node = node
-        # "The first starts as leader, later ones join": nobody else may begin, or nodes that start together would
-        # each find the others dead.
+        # Only the lowest ID starts in the view, and the rest join later. Otherwise, nodes that start together could
+        # each presume the others dead.
         first = View(first_view(members).epoch, (min(members),))
         self.view = first if restored.entered is None else restored.entered
         self.wanted: ViewChange | None = None
 
     def want(self, change: ViewChange) -> None:
-        """Have it with the next `drain`."""
+        """Schedule a view change for the next `drain`."""
         self.wanted = change
 
     def forget(self) -> None:
-        """Nothing is ever under way."""
+        """Discard the scheduled view change."""
         self.wanted = None
 
     def adopt(self, view: View) -> None:
-        """The next view comes after this one."""
+        """Make `view` the current view if it is newer."""
         if view.epoch > self.view.epoch:
             self.view = view
 
     def drain(self) -> list[View]:
-        """The view that was wanted."""
+        """Apply the scheduled view change, unless it is stale, and return the resulting views."""
         change, self.wanted = self.wanted, None
         if change is None or change.epoch != self.view.epoch:
             return []
@@ -354,37 +356,37 @@ class AssumedViews:
         return [self.view]
 
     def on_message(self, src: NodeId, message: ViewPart | ViewWanted | ViewTold) -> None:
-        """Nobody asks anybody."""
+        """Do nothing, because this service exchanges no messages."""
 
     def on_tick(self, now_ms: int) -> None:
-        """Nothing takes time."""
+        """Do nothing, because this service has no timers."""
 
     def on_persisted(self, write_no: int) -> None:
-        """Nothing is written here; the engine writes that it has entered the view."""
+        """Do nothing, because this service writes no records."""
 
     def on_link(self, node: NodeId, state: LinkState) -> None:
-        """The engine judges the links."""
+        """Do nothing, because this service uses no connections."""
 
     def on_disk(self, state: DiskState) -> None:
-        """Nothing is written here."""
+        """Do nothing, because this service writes no records."""
 
     def begin_under(self, leader: NodeId) -> None:
-        """The first view says who begins."""
+        """Do nothing, because the initial view determines the first primary."""
 
     def resign(self, cause: str) -> None:
-        """There is no leader but the primary."""
+        """Do nothing, because there is no view log to lead."""
 
     @property
     def may_truncate(self) -> bool:
-        """Always."""
+        """Always True, because this service has no records to protect."""
         return True
 
     def repeat(self) -> None:
-        """The engine repeats the view that it has entered."""
+        """Do nothing, because the engine itself persists the entered view."""
 
     def status(self) -> dict[str, Any]:
-        """Nothing to say."""
+        """Return an empty mapping, because there is no view log."""
         return {}
 
     def check_invariants(self) -> None:
-        """None."""
+        """Do nothing, because this service has no invariants."""

@@ -1,7 +1,7 @@
-"""Requests on their way from the clients' connections to the driver: checked, priced, and taken as there is room.
+"""Admission control: validate client requests, estimate their cost and submit them within the driver's budget.
 
-read, read, read …  →  take_in()  →  the driver: one run
-                           └─ requests over the budget wait in a per-user fair queue (`Line`)
+read ready sockets  →  admit_pending()  →  one batch to the driver
+                           └─ requests over the budget wait in a per-user `FairQueue`
 """
 
 from collections import deque
@@ -42,27 +42,30 @@ if TYPE_CHECKING:
     from paxos_twisted.server.clients.port import ClientPort
 
 SERIES: Final = "series"
-"""What metrics call the operation of a request that is a series."""
+"""The operation label under which metrics report an `OpBatch` request."""
 
 TAKEN_AT_ONCE: Final = 1024
-"""Requests, roughly, after which the driver is asked again whether it takes more."""
+"""Approximate maximum cost to submit before checking the driver's budget again."""
 
 CUT_AT_ONCE: Final = 32
-"""Frames of a connection that are looked at in one turn. (Programs of ours put all that they ask for into one.) One
-read may bring 6000, and thousands of connections may be read in a turn: to cut them all would take seconds."""
+"""Maximum number of frames to parse from a connection before it has to wait in the fair queue.
+
+One read can contain 6000 frames and one turn can read thousands of connections, so parsing them all could take seconds.
+The bundled clients batch their requests into a single frame.
+"""
 
 BYTES_PER_LOOK: Final = 64
-"""So many bytes of requests cost as much to decode, and to cut if need be, as a command costs altogether."""
+"""Number of request bytes that take as long to decode and split as one typical command takes to process."""
 
 PIECE: Final = 64
-"""A frame that costs too much is cut into smaller ones, which cost about as much or hold one request."""
+"""Target cost of the frames into which an expensive frame is split. Each has at least one request."""
 
 HOLD_S: Final = 0.25
-"""So long at most requests wait for the next members: before a client leaves that takes 0.5 s of silence."""
+"""Maximum time to pause requests for a membership change. It is below a client failover timeout of 0.5 s."""
 
 
 class AskedReads:
-    """Reads that came in one turn, of any clients, until they are answered: see `paxos_twisted.replica.reads`."""
+    """Reads from any number of clients that arrived in one turn. Implements `ReadBatch`."""
 
     __slots__ = ("age_ms", "port", "price", "reads", "streams", "times")
 
@@ -72,46 +75,49 @@ class AskedReads:
         self.price = 0
         self.reads: list[Read[Any]] = []
         self.streams: list[ClientStream] = []
-        """Of each, where it came from …"""
+        """The connection on which each read arrived."""
         self.times: list[float] = []
-        """… and when."""
+        """The arrival time of each read."""
 
     def answer(self, results: Sequence[Any]) -> None:
-        """Tell the results."""
+        """Send each result to the client that requested it."""
         self.port.answer_reads(self, results)
 
     def turn_away(self, direction: Callable[[int, int], Reply]) -> None:
-        """Send the clients elsewhere."""
+        """Reject every read with a reply built from its client ID and sequence number."""
         for read, stream in zip(self.reads, self.streams, strict=True):
             self.port.turn_away(stream, self.port.application.op_name(read.op), direction(read.client, read.seq))
 
 
 class Arrivals:
-    """The part of a client port that takes requests."""
+    """The stage of a client port that validates, queues and submits requests."""
 
     def __init__(self, port: "ClientPort", limits: Limits) -> None:
         self._port = port
         self._limits = limits
         self._price = pricing(port.application)
         self._turn = port.connections.turn
-        self._arrived: deque[tuple[ClientStream, bytes, float]] = deque()  # frames, and when they were read
-        self._asked: dict[int, AskedReads] = {}  # of this turn, by the age that is allowed
-        self._line = Line()  # what has to wait, because the driver has enough to do
-        self._read_in = -1  # the turn in which a frame was read last, and when its first one was
+        self._arrived: deque[tuple[ClientStream, bytes, float]] = deque()  # (stream, payload, arrival time)
+        self._asked: dict[int, AskedReads] = {}  # This turn's reads, by maximum staleness.
+        self._line = Line()
+        self._read_in = -1  # The clock is read once per turn, for the first frame.
         self._read_at = 0.0
-        self._taking_in = -1  # the turn in which something was taken in last, and what else may be looked at in it
+        self._taking_in = -1  # The turn to which `_turn_budget` applies.
         self._left = 0
-        self._hold: tuple[Callable[[], bool], float] | None = None  # what all requests wait for, and until when
+        self._hold: tuple[Callable[[], bool], float] | None = None  # (resume condition, deadline)
 
     def hold(self, is_over: Callable[[], bool], longest_s: float = HOLD_S) -> None:
-        """Let all requests stand in line for a moment: clients that are sent away ask in circles, and then pause. They
-        are taken in the first turn after that."""
+        """Queue all requests until `can_resume` returns true or the timeout expires.
+
+        A short pause is cheaper than rejection, which makes clients cycle through the nodes and then back off.
+        Admission resumes in the first turn after the pause.
+        """
         if not self.is_held:
             self._hold = is_over, self._port.connections.clock.seconds() + longest_s
 
     @property
     def is_held(self) -> bool:
-        """See `hold`."""
+        """Whether a pause is in effect."""
         hold = self._hold
         if hold is not None and (hold[0]() or self._port.connections.clock.seconds() >= hold[1]):
             self._hold = None
@@ -119,24 +125,27 @@ class Arrivals:
 
     @property
     def waiting(self) -> Mapping[ClientStream, Sequence[Frame]]:
-        """What stands in line, by connection."""
+        """The frames in the fair queue, by connection."""
         return self._line.frames
 
     def holds(self) -> Iterator[tuple[FrameConnection, int]]:
-        """The bytes that are kept here for connections."""
+        """Yield (connection, bytes) for the frames that have not been admitted yet."""
         for stream, payload, _ in self._arrived:
             yield stream.connection, len(payload)
         for stream, frames in self.waiting.items():
             yield stream.connection, sum(len(frame.payload) for frame in frames)
 
     def forget(self, stream: ClientStream) -> None:
-        """A connection has ended."""
+        """Drop the queued frames of a closed connection."""
         self._line.forget(stream)
 
     def on_frames(self, stream: ClientStream, frames: Iterator[bytes], time: float | None = None) -> None:
-        """Put aside what a client has sent, until everything that came in this turn has been read.
+        """Buffer a client's frames until the end of the turn.
 
-        `time`: when the frames were read, if that was in an earlier turn.
+        Args:
+            stream: The client's connection.
+            frames: The frame payloads.
+            received_at: The arrival time, if the frames were read in an earlier turn.
         """
         if time is None:
             if self._read_in != self._turn.turns:
@@ -150,16 +159,16 @@ class Arrivals:
             count += 1
             if count == CUT_AT_ONCE:
                 stream.unread = frames, time
-                self._stand_in_line()  # so it is not read, and told when these were taken
+                self._stand_in_line()  # The stream stops reading, and resumes parsing when its queue drains.
                 break
         if count:
             stream.is_used()
 
     def take_in(self) -> None:
-        """Hand what has arrived to the driver, as far as it takes it. Called before and after each flush.
+        """Submit pending requests as far as the driver's budget allows.
 
-        In one turn only so much is looked at, whatever becomes of it: a frame may be too dear to be taken as it is, and
-        a node that takes no commands must tell each client so.
+        This runs before and after each flush. A separate per-turn budget bounds the total work, because splitting
+        frames and rejecting requests use CPU without consuming the driver's budget.
         """
         line, requests = self._line, self._port.requests
         if self._taking_in != self._turn.turns:
@@ -188,7 +197,7 @@ class Arrivals:
             self._line.add(stream, Frame(payload, time, guess))
 
     def _take_some(self, room: int, *, are_little: bool) -> None:
-        """Validate requests up to a total cost of about `room`, and pass them to the driver as one batch."""
+        """Validate requests up to a total cost of about `budget`, and pass them to the driver as one batch."""
         arrived, callers, decode = self._arrived, self._port.callers, self._port.decode
         operation_name, read_types = self._port.application.op_name, self._port.application.read_types
         line, waiting, price_of, mask = self._line, self._line.frames, self._price, self._port.mask
@@ -218,7 +227,7 @@ class Arrivals:
                 message = decode(body)
                 if type(message) is Bundle:
                     body = body_of(body)
-            except Exception as error:  # whatever a decoder may find to raise: it is the stream's fault, not ours
+            except Exception as error:  # Any decoding error on untrusted input is a protocol error.
                 stream.fail(f"this is no request of the application {self._port.application.name!r}: {error}")
                 continue
             several: Sequence[Command[Any]]
@@ -289,11 +298,11 @@ class Arrivals:
             if self._port.listener is not None:
                 self._port.listener.on_asked(commands)
             self._port.requests.on_requests(b"".join(bodies), commands, total)
-        if series is not None:  # it may take as long as thousands of them: those that came first go first
+        if series is not None:  # An OpBatch can be very slow, so earlier commands are submitted first.
             self._take_series(stream, body, series, time)
 
     def _take_reads(self, stream: ClientStream, body: bytes, message: Reads[Any], time: float, expected: int) -> int:
-        """Put reads with the others of this turn. Returns what they cost; 0: they are not taken, or not now."""
+        """Add reads to this turn's batch, and return their cost, or 0 if they were invalid or requeued."""
         reads, price = message.reads, len(body) // BYTES_PER_PRICE
         try:
             for read in reads:
@@ -355,7 +364,7 @@ class Arrivals:
         time: float,
         frame_of: Callable[[Sequence[bytes]], bytes],
     ) -> list[Frame]:
-        """The frames that a client would have sent that asks for little at a time."""
+        """Split a batch of requests into frames that each cost about `SPLIT_COST`."""
         price_of = self._price
         prices = [1] * len(raws) if price_of is None else [price_of(command.op) for command in commands]
         ends: list[int] = []
@@ -367,7 +376,7 @@ class Arrivals:
                 price = one
         frames: list[Frame] = []
         for start, stop in pairwise((0, *ends, len(raws))):
-            body = frame_of(raws[start:stop])  # as a whole, so that it is not found to cost more and cut again
+            body = frame_of(raws[start:stop])  # Charge for the whole frame, so that it is not split again.
             frames.append(Frame(body, time, sum(prices[start:stop]) + len(body) // BYTES_PER_PRICE))
         return frames
 
@@ -389,7 +398,11 @@ class Arrivals:
     def _select(
         self, stream: ClientStream, body: bytes, commands: Sequence[Command[Any]]
     ) -> tuple[bytes, Sequence[Command[Any]]]:
-        """Answer those of the commands that may not be taken, and return the others; nothing, if the stream fails."""
+        """Reject oversized commands, or all commands while draining.
+
+        Returns:
+            The encoded and decoded remaining commands. Both are empty if the stream was closed.
+        """
         raws: list[bytes] = []
         taken: list[Command[Any]] = []
         for raw, command in zip(split_run(body, len(commands)), commands, strict=True):

@@ -1,8 +1,8 @@
-"""Who has come: by certificate, or by a token. The door knows clocks, the replicated state knows users and their keys.
+"""Client authentication by certificate or token, against the replicated user table and the local clock.
 
-A token is "ann:" and 256 random bits. The client makes one of a password, too (`paxos_twisted.security.password`): no
-node ever sees it, nobody keeps a node busy with wrong ones, and whoever changes nodes has no more to do than others.
-But people choose it, so it can be guessed. Hence a node listens only to so many wrong ones of a user in a minute.
+A token is a user name, a colon and 256 random bits. Clients also derive tokens from passwords
+(`paxos_twisted.security.password`), so nodes never see a password, spend no CPU on key derivation, and add no cost to a
+failover. Because passwords can be guessed, each node limits failed attempts per user and minute.
 """
 
 import time
@@ -20,27 +20,32 @@ PAUSE_S: Final = 60.0
 
 
 class LogIn:
-    """Recognises those who come to one node."""
+    """Verifier of client credentials for one node."""
 
     def __init__(self, users: Users, clock: Clock) -> None:
         self._users = users
         self._clock = clock
-        self._wrong: Counter[int] = Counter()  # in this minute, by name; thousands of names share a place with another
+        self._wrong: Counter[int] = Counter()  # Keyed by a hash bucket of the user name, to bound memory.
         self._since_s = clock.seconds()
 
     def is_operator(self, who: Who | None) -> bool:
-        """Whether this is a certificate of the operator or of a node, and still counts."""
+        """Return whether `principal` has a valid operator or node certificate."""
         try:
             return who is not None and not self.number_of(who, "")
         except Stranger:
             return False
 
     def number_of(self, who: Who | None, token: str, *, is_in: bool = False, users: Users | None = None) -> int:
-        """The number of the user, see `Users.number_of`. `is_in`: it was let in before, so this is no guess. `users`:
-        in place of those of the node's own state.
+        """Verify a certificate or token, and return the user ID.
+
+        Args:
+            principal: The certificate's subject, `ANONYMOUS` if there is no certificate, or None without TLS.
+            token: The token, which is used only if there is no certificate.
+            is_recheck: Whether the connection is already authenticated, which exempts it from the attempt limit.
+            users: A user table to use instead of the node's own.
 
         Raises:
-            Stranger: it is nobody whom the cluster knows.
+            AuthenticationError: The credentials are missing, invalid or expired, or the user is locked out.
         """
         users = users or self._users
         if who is not GUEST:

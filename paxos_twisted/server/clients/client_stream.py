@@ -1,4 +1,4 @@
-"""A client's connection: what it has asked, and how its answers leave."""
+"""Per-connection client state: sessions, pending requests, replies and flow control."""
 
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
@@ -29,11 +29,11 @@ if TYPE_CHECKING:
     from paxos_twisted.server.clients.port import ClientPort
 
 RETRY_AFTER_MS: Final = 10
-"""What a client is told to wait when nobody leads: about as long as an election takes."""
+"""Retry delay suggested to clients when there is no leader. It is about the duration of an election."""
 
 
 class Arrival:
-    """When requests for an operation came. All those of one turn share it, so that they are counted together."""
+    """The operation name and arrival time of a request, shared within a turn to batch metric updates."""
 
     __slots__ = ("done", "is_reread", "operation", "time")
 
@@ -41,80 +41,86 @@ class Arrival:
         self.operation = operation
         self.time = time
         self.is_reread = is_reread
-        """They only read, and nobody keeps their outcome."""
+        """Whether the requests are read-only, so that their results are not cached and a retry executes again."""
         self.done = 0
-        """How many of them `ClientPort.answer` has answered and not yet counted."""
+        """Number of successful replies that have not been added to the metrics yet."""
 
 
 class Caller:
-    """A client session, as this node knows it."""
+    """A client session that is connected to this node."""
 
     __slots__ = ("open", "stream")
 
     def __init__(self, stream: "ClientStream") -> None:
         self.stream = stream
-        """Where it last sent a request."""
+        """The connection that carried the session's latest request."""
         self.open: dict[int, Arrival] = {}
-        """Its requests without a reply, by seq."""
+        """The requests that await a reply, by sequence number."""
 
 
 class ClientStream:
-    """The role of a connection of a client, or of a program that speaks for many clients."""
+    """Frame handler for a client connection, which can multiplex many sessions."""
 
     def __init__(self, port: "ClientPort", connection: FrameConnection, hello: ClientHello, user: int) -> None:
         self.connection = connection
         self.user = user
-        """The number of whoever has connected: it speaks for his sessions only."""
+        """The authenticated user. The connection may carry only this user's sessions."""
         self.token = hello.token
         self.is_over = False
-        """It has broken the protocol, or is lost: what else came from it does not count."""
+        """Whether the connection has failed or closed, in which case its remaining requests are ignored."""
         self.bundles = False
-        """It sends several requests in a frame, so it may get several answers in one."""
+        """Whether the client has sent a batch, and can therefore decode batched replies."""
         self.clients: set[int] = set()
-        """Those whose requests came over this connection."""
+        """The sessions that have sent requests on this connection."""
         self.answers: list[Answer[Any]] = []
-        """Gathered by `ClientPort.answer`."""
+        """Replies to be sent by `flush_replies`."""
         self.unread: tuple[Iterator[bytes], float] | None = None
-        """Frames that are looked at when those before them were taken, and when they came."""
+        """Frames to parse when this connection's queue has drained, and their arrival time."""
         self._port = port
         self._client = hello.client
         self._is_waiting = False
         self._is_reading = True
         self._is_blocked = False
 
-    # What the connection calls
+    # FrameHandler
 
     def on_made(self) -> None:
-        """The connection was made before it had this role."""
+        """Do nothing, because this handler is installed on an established connection."""
 
     def on_frames(self, frames: Iterator[bytes]) -> None:
-        """Take requests. If they have to wait behind others of this connection, it is not read any further."""
+        """Pass requests to admission control, and stop reading if this connection has queued requests."""
         self._port.arrivals.on_frames(self, frames)
         if self._is_waiting:
             self._read_or_not()
 
     def on_bad_stream(self, text: str) -> None:
-        """Say so and close. What came before it counts."""
+        """Report the error and close the connection. Earlier requests are still processed."""
         self._say_what_is_wrong(text)
 
     def on_blocked(self, is_blocked: bool) -> None:
-        """A client that does not read its replies is not read either."""
+        """Stop reading requests while the client is not reading its replies."""
         self._is_blocked = is_blocked
         self._read_or_not()
         if not is_blocked and self._port.feeds is not None:
             self._port.feeds.on_writable(self)
 
     def on_lost(self) -> None:
-        """Requests that stand in line are dropped. Those that were taken go on; their replies go nowhere, or to where
-        the client asks again."""
+        """Drop the connection's queued requests.
+
+        Submitted requests continue. Their replies are discarded unless the client retries on a new connection.
+        """
         self.is_over = True
         self._port.forget(self)
 
-    # What the port calls
+    # Called by the client port
 
     def speak_for(self, client: int) -> Caller | None:
-        """A client's replies go here from now on. None: it belongs to somebody else, or too many do, and the connection
-        is closed."""
+        """Route a session's replies to this connection.
+
+        Returns:
+            The session, or None if it belongs to another user or exceeds the session limit. In both cases the
+            connection is closed.
+        """
         if user_of(client) != self.user:
             self.fail(f"session {client} belongs to another user")
             return None
@@ -130,11 +136,11 @@ class ClientStream:
         return caller
 
     def follow(self, message: Follow | Unfollow) -> None:
-        """Follow a topic, or do so no more."""
+        """Subscribe to or unsubscribe from a topic."""
         assert self._port.feeds is not None
         if self._port.has_left():
             self.is_over = True
-            self.connection.finish()  # it asks another node
+            self.connection.finish()  # The client reconnects to another node.
             return
         if not self.may_follow(message.topic):
             self.fail(f"you may not follow {message.topic!r}")
@@ -144,7 +150,7 @@ class ClientStream:
             self.fail(trouble)
 
     def may_follow(self, topic: str) -> bool:
-        """Whether the user has the right to read it."""
+        """Return whether the user has permission to subscribe to `topic`."""
         port = self._port
         try:
             return not self.user or port.users.may(self.user, port.application.needs_to_follow(topic))
@@ -153,15 +159,15 @@ class ClientStream:
             return False
 
     def fail(self, text: str) -> None:
-        """Say what is wrong with what came, and close."""
+        """Report a protocol error, close the connection and ignore its remaining requests."""
         self.is_over = True
         self._say_what_is_wrong(text)
 
     def wait(self, is_waiting: bool) -> None:
-        """Requests of this connection stand in line (or do so no more).
+        """Record whether this connection has requests in the fair queue.
 
-        It is still read, once. Most clients send nothing until they are answered, and to stop reading and begin again
-        would cost as much as a quarter of their request.
+        Reading is paused lazily, when more data arrives. Most clients send nothing until they get a reply, and pausing
+        and resuming costs about a quarter as much as a request.
         """
         self._is_waiting = is_waiting
         if is_waiting:
@@ -175,7 +181,7 @@ class ClientStream:
         self._read_or_not()
 
     def send_answers(self, *, are_reads: bool = False) -> None:
-        """Send the answers that were gathered, at the end of this turn."""
+        """Queue the buffered replies for the end of this turn, in one frame if possible."""
         answers, self.answers = self.answers, []
         connection = self.connection
         if self.bundles and len(answers) > 1:
@@ -187,51 +193,54 @@ class ClientStream:
             self.send(answer, is_reread=are_reads)
 
     def send(self, reply: Reply, *, is_reread: bool = False) -> Reply:
-        """Send one reply at the end of this turn. Returns what was sent: maybe not the answer, if it is that of a read
-        that may come again."""
+        """Queue a reply for the end of this turn.
+
+        Returns:
+            The reply that was queued. A read result is replaced by a rejection if too much output is pending.
+        """
         connection, port = self.connection, self._port
         if connection.out_bytes > CLIENT_ANSWERS_BYTES_MAX:
-            connection.push()  # much may have gathered in this turn without any fault of the client
+            connection.push()  # The backlog may be only this turn's output rather than a slow client.
             if connection.out_bytes > CLIENT_BUFFER_BYTES_MAX:
                 port.connections.count("client", "slow", f"{connection.address} does not read its answers")
                 connection.abort()
             elif connection.out_bytes > CLIENT_ANSWERS_BYTES_MAX and is_reread and type(reply) is Answer:
-                # It asked for much at once. A read has changed nothing: it may come again as if it had not been.
+                # A read has no side effects, so the client can safely retry it.
                 text = f"{connection.out_bytes} bytes of answers wait to be read"
                 reply = Refused(reply.client, reply.seq, "overloaded", text)
         connection.send(port.encode(reply))
         return reply
 
     def is_used(self) -> None:
-        """Something came, or is told to who follows: others are silent for longer."""
+        """Mark the connection as the most recently active in its pool."""
         connection = self.connection
         if connection.places is not None:
             connection.places.move_to_end(connection)
 
-    # What the feeds call
+    # Subscriber
 
     @property
     def is_blocked(self) -> bool:
-        """The client does not read."""
+        """Whether the transport is applying backpressure."""
         return self._is_blocked
 
     @property
     def room_bytes(self) -> int:
-        """How many more bytes of events may be sent in this turn."""
+        """The number of event bytes that can still be sent in this turn."""
         return FEED_BUFFER_BYTES - self.connection.out_bytes
 
     def send_events(self, payload: bytes) -> None:
-        """Send one frame at the end of this turn."""
+        """Queue a frame of events for the end of this turn."""
         self.is_used()
         self.connection.send(payload)
 
     def on_no_leader(self) -> None:
-        """Say that this node knows no leader any more."""
+        """Notify the client that this node has lost its leader."""
         text = f"node {self._port.local.node} knows no leader now"
         reply = NoLeader(ClientId(self._client), 0, RETRY_AFTER_MS, text)
         self.connection.send(self._port.encode(reply))
 
-    # Inside
+    # Internal helpers
 
     def _say_what_is_wrong(self, text: str) -> None:
         self._port.connections.count("client", "frame", f"{self.connection.address}: {text}")

@@ -1,18 +1,18 @@
-"""Requests that wait because the driver has enough to do: whoever has asked for least is next.
+"""Fair queuing of requests that exceed the admission budget.
 
-A client that asks for much stands behind those that ask for little, whoever came first, and over however many
-connections it comes. [Demers, Keshav, Shenker, "Analysis and simulation of a fair queueing algorithm", 1989]
+Frames are served in order of virtual finish time, so light clients overtake heavy ones regardless of arrival order.
+[Demers, Keshav, Shenker, "Analysis and simulation of a fair queueing algorithm", 1989]
 
-    frames of each connection          when its next one is due
+    queued frames                       finish time of the first frame
     A: 64 lists, 64 lists, 64 lists     now + 6400
-    B: one deposit                      now + 1        <- taken next
+    B: one deposit                      now + 1        <- served next
 
-The time is that of a machine that serves all who wait at once, each at its share of the speed. So it goes on by a tenth
-of a frame's price while that machine serves ten, and whoever comes with little need not wait until each of them was
-served once. Here a frame is served at once and as a whole: that machine would often still be busy with it.
+Virtual time models an ideal server that shares its capacity equally among all active flows. With ten flows, it advances
+by a tenth of each frame's cost, so a new light client need not wait for a full round. The real queue serves whole
+frames at once, so a flow can remain active in the model after its last frame has been dequeued.
 
-All connections of a user share one share: with ten of them, the next frame of each is due ten times as late. The
-operator's count one by one, as where connections are in clear text everybody is taken for him.
+All connections of a user form one flow: with ten queued connections, each frame counts ten times its cost. Each
+operator connection is a separate flow, because without TLS every client is the operator.
 """
 
 from collections import deque
@@ -24,33 +24,36 @@ if TYPE_CHECKING:
 
 
 class Frame(NamedTuple):
-    """A frame that nobody has acted on."""
+    """A request frame that awaits admission."""
 
     payload: bytes
     time: float
-    """When it was read."""
+    """The time at which the frame was read."""
     price: int
-    """What it costs, or is guessed to cost."""
+    """The estimated or exact cost of the frame's requests."""
 
 
 class Line:
-    """Frames by connection. A connection is read once more at most while it has some here."""
+    """Per-connection FIFO queues, scheduled fairly across users.
+
+    A connection with queued frames is read at most once more, which bounds its queue.
+    """
 
     def __init__(self) -> None:
         self.frames: dict[ClientStream, deque[Frame]] = {}
-        """Of each that waits, in the order in which they came."""
+        """The queued frames of each connection, in arrival order."""
         self._due: list[
             tuple[float, int, ClientStream]
         ] = []  # a heap: (when its next frame is due, number, connection)
-        self._now = 0.0  # grows with what is taken
-        self._users: dict[object, int] = {}  # who waits, with how many connections
-        self._busy: list[float] = []  # a heap: until when that machine serves those who do not wait any more
+        self._now = 0.0
+        self._users: dict[object, int] = {}  # Number of queued connections per flow.
+        self._busy: list[float] = []  # Heap of finish times of flows that are active only in the model.
         self._number = 0
-        self._served: ClientStream | None = None  # its next frame is not in the heap yet
+        self._served: ClientStream | None = None  # Last popped; not in the heap until `commit_pop`.
         self._served_due = 0.0
 
     def add(self, stream: "ClientStream", frame: Frame) -> None:
-        """A frame has come."""
+        """Append a frame to a connection's queue."""
         frames = self.frames.get(stream)
         if frames is None:
             self.frames[stream] = deque((frame,))
@@ -62,7 +65,7 @@ class Line:
             frames.append(frame)
 
     def put_back(self, stream: "ClientStream", frames: list[Frame]) -> None:
-        """The frame that was taken last costs more than was guessed, or too much for one turn: these are its parts."""
+        """Replace a frame whose cost was underestimated with `frames`, at the front of its connection's queue."""
         if self._served is stream and stream in self.frames:
             self.frames[stream].extendleft(reversed(frames))
         else:
@@ -71,14 +74,14 @@ class Line:
 
     @property
     def next_price(self) -> int:
-        """What the next frame costs; 0 when nobody waits any more."""
+        """The cost of the next frame, or 0 if the queue is empty."""
         self.settle()
         while self._due and self._due[0][2] not in self.frames:
             heappop(self._due)
         return self.frames[self._due[0][2]][0].price if self._due else 0
 
     def let_pass(self, price_max: int) -> None:
-        """If the next frame costs more than this, those that do not go before it."""
+        """Move connections whose next frame costs at most `cost_max` ahead of an expensive frame at the front."""
         if self.next_price > price_max:
             first, frames = self._due[0][0] - 1, self.frames
             self._due = [
@@ -89,7 +92,7 @@ class Line:
             heapify(self._due)
 
     def take(self) -> "tuple[ClientStream, Frame] | None":
-        """The next frame; None when nobody waits any more."""
+        """Remove and return the next frame with its connection, or None if the queue is empty."""
         if not self.next_price:
             return None
         self._served_due, _, stream = heappop(self._due)
@@ -101,7 +104,7 @@ class Line:
         return stream, frame
 
     def settle(self) -> None:
-        """Nothing of what was taken is put back any more."""
+        """Reschedule the connection of the last popped frame, which can then no longer be requeued."""
         served, self._served = self._served, None
         if served is None or served not in self.frames:
             return
@@ -115,10 +118,10 @@ class Line:
                 if is_last:
                     heappush(self._busy, self._served_due)
             else:
-                self._busy.clear()  # no machine has anything to do
+                self._busy.clear()  # The queue is idle, so reset the model.
 
     def forget(self, stream: "ClientStream") -> None:
-        """A connection has ended."""
+        """Drop all frames of a closed connection."""
         if self.frames.pop(stream, None) is None:
             return
         self._leave(stream)
@@ -131,7 +134,7 @@ class Line:
         heappush(self._due, (since + price * self._users[stream.user or stream], self._number, stream))
 
     def _leave(self, stream: "ClientStream") -> bool:
-        """A connection does not wait any more. Whether it was the last one of its user."""
+        """Remove a connection from its flow, and return whether the flow is now empty."""
         user = stream.user or stream
         self._users[user] -= 1
         if self._users[user]:

@@ -1,6 +1,8 @@
-"""The client port: gathers the requests of a turn for the driver, and sends each reply to where its client last asked.
+"""The client port, which batches requests for the driver and routes replies to each session's connection.
 
-read, read, read …  →  take_in()  →  the driver: one run  …  decided  →  answer()  →  one frame per connection
+The data flow is:
+
+    read sockets  →  admit_pending()  →  one batch to the driver  →  decided  →  one reply frame per connection
 """
 
 import secrets
@@ -55,33 +57,39 @@ from paxos_twisted.statemachine.users import Users
 _log = Logger()
 
 WORKING: Final = msgspec.msgpack.encode(AnswerBundle(()))
-"""No answer yet, but what was asked is being worked on."""
+"""An empty reply batch, which signals that the client's requests are still being processed."""
 
 WORKING_S: Final = 0.25
-"""This often those are told so who have waited for half of it: before a client leaves that takes 0.5 s of silence."""
+"""Time between busy keepalives to waiting clients. It is below a client failover timeout of 0.5 s."""
 
 ELECTION_S: Final = 0.1
-"""So long at most requests wait for the next leader. Clients that ask in circles take the election's processor time."""
+"""Maximum time to queue requests after losing the connection to the leader.
+
+Rejecting them immediately would cause a retry storm that competes with the election for CPU.
+"""
 
 SESSION_BYTES: Final = 400
-"""What a session takes here for as long as its client is connected, roughly."""
+"""Approximate memory usage of a connected session."""
 
 FOLLOWER_BYTES: Final = 700
-"""The same of a topic that is followed."""
+"""Approximate memory usage of a subscription, excluding its topic name."""
 
 
 class Requests(Protocol):
-    """The driver, as the client port sees it. Nothing in it raises."""
+    """The driver's interface to the client port. Its methods never raise."""
 
     @property
     def room(self) -> int:
-        """What the next requests may cost (see `Application.price`). 0 or less: only those that cost PRICE_OF_LITTLE at
-        most are taken, until it is -PRICE_FOR_LITTLE."""
+        """The total cost of the requests that can be admitted now (see `Application.cost`).
+
+        At or below zero, only requests that cost at most `CHEAP_REQUEST_COST_MAX` are admitted, until the deficit
+        reaches `CHEAP_RESERVE_COST`.
+        """
         ...
 
     @property
     def is_outrun(self) -> bool:
-        """Dear requests have no room for a while, whatever becomes of little ones: these may pass them."""
+        """Whether expensive requests are blocked by backpressure, so that cheap ones may overtake them."""
         ...
 
     @property
@@ -91,78 +99,84 @@ class Requests(Protocol):
 
     @property
     def has_much_to_do(self) -> bool:
-        """Clients wait because much is asked: to ask elsewhere would only add to it."""
+        """Whether requests are slow because of load, which retries on other nodes would only increase."""
         ...
 
     @property
     def writes_done(self) -> int:
-        """Grows while the disk works."""
+        """A counter that increases as disk writes complete."""
         ...
 
     def on_requests(self, body: bytes, commands: Sequence[Command[Any]], price: int) -> None:
-        """Take requests, decoded and as one run of bytes, and what they cost. Exactly one reply follows for each."""
+        """Submit commands with their concatenated encoding and total cost. Each gets exactly one reply."""
         ...
 
     def on_series(self, raw: bytes, series: Series[Any]) -> None:
-        """The same for a series."""
+        """Submit an `OpBatch` with its encoding. It gets exactly one reply."""
         ...
 
     def on_reads(self, asked: AskedReads) -> None:
-        """Take reads that need no slot: either `answer` or `turn_away` follows."""
+        """Submit reads that bypass the log. The batch is later either completed or rejected."""
         ...
 
 
 class Listener(Protocol):
-    """Is told what clients ask for, and what is answered. Must not raise."""
+    """Observer of client activity. Its methods must not raise."""
 
     def on_came(self, client: ClientId) -> None:
-        """A client has connected: it has something to ask."""
+        """Handle a new client connection."""
         ...
 
     def on_asked(self, calls: Sequence[Command[Any] | Series[Any] | Read[Any]]) -> None:
-        """These go to the driver."""
+        """Handle calls that are about to be submitted to the driver."""
         ...
 
     def on_answered(self, calls: Sequence[Command[Any] | Series[Any] | Read[Any] | None]) -> None:
-        """These have results, wherever they were asked; None: nobody asked for this one."""
+        """Handle completed calls, including those received by other nodes. None marks a slot without a call."""
         ...
 
 
 class Times(Protocol):
-    """A histogram of seconds."""
+    """A histogram of durations in seconds."""
 
     def observe(self, value: float, count: int = 1) -> None:
-        """Count a value, `count` times."""
+        """Record `count` observations of `value`."""
         ...
 
 
 class ClientMetrics(Protocol):
-    """Where the client port counts."""
+    """The metrics that the client port updates."""
 
     client_requests: dict[tuple[str, str], int]
-    """Replies, by operation and outcome (see `_outcome`)."""
+    """Reply counts by (operation, outcome)."""
     client_redirects: dict[str, int]
-    """By when it was said: "connect" or "request"."""
+    """Redirect counts by trigger: "connect" or "request"."""
     feed_followers: int
     feed_events: int
     application_failures: dict[str, int]
-    """By what the application was doing."""
+    """Application exception counts by activity."""
 
     @property
     def client_request_duration(self) -> Mapping[str, Times]:
-        """From the arrival of a request that was answered to its answer, by operation."""
+        """Histograms of the time from a request's arrival to its result, by operation."""
         ...
 
 
 class ClientPort:
-    """The `Clients` of the driver.
+    """The server side of the client protocol. Implements the driver's `Clients` interface.
 
     Args:
-        addresses: host:port of every node, for redirects.
-        applied: the last applied slot, or whatever else clients take for the birth of a session.
-        delay: holds answers back, if the node was told to.
-        takes_reads: reads may come without a slot (`paxos_twisted.protocol.client.Reads`).
-        users: who may connect; None: nobody but the operator.
+        local_node: The properties against which handshakes are checked.
+        application: The replicated application.
+        addresses: The host:port of every node, for redirects.
+        connections: The node's connection registry.
+        request_sink: The receiver of admitted requests.
+        applied_slot: Returns the log position at which new sessions start, normally the last applied slot.
+        metrics: The metrics to update.
+        reply_delay: An optional artificial delay for replies.
+        supports_read_index: Whether clients may send reads that bypass the log.
+        users: The user table. If None, only the operator can connect.
+        limits: The admission and session limits.
     """
 
     def __init__(
@@ -186,18 +200,17 @@ class ClientPort:
         self.connections = connections
         self.requests = requests
         self.streams: dict[ClientStream, None] = {}
-        """All connected clients: a set that keeps its order."""
+        """All client connections, as an ordered set."""
         self.callers: dict[int, Caller] = {}
-        """The sessions whose clients are connected here, by client id ^ `mask`."""
+        """The connected sessions, keyed by `client_id ^ hash_mask`."""
         self.mask = secrets.randbits(62)
-        """Clients choose their ids, and can choose such that a dictionary searches through all of them for each. Nobody
-        can who does not know this number."""
+        """Random mask that prevents hash flooding, since clients choose their own IDs."""
         self.is_draining = False
-        """The node stops, its log has ended, or it has a `rival`: requests are no longer taken."""
+        """Whether new requests are rejected because of shutdown, an epoch transition or a cluster conflict."""
         self.rival = ""
-        """See `paxos_twisted.server.peers.manager.PeerLinks.rival`."""
+        """Description of a conflicting cluster that takes precedence, or an empty string."""
         self.has_left: Callable[[], bool] = lambda: False
-        """The node is no member any more: it does not hear whose rights have ended."""
+        """Predicate for whether the node has left the cluster, and so no longer learns of revocations."""
         frame_type = request_type(application.op_type, application.series_type)
         frame_type |= Bundle[application.op_type]  # type: ignore[name-defined]
         self.encode = msgspec.msgpack.Encoder().encode
@@ -206,13 +219,13 @@ class ClientPort:
             frame_type |= Reads[application.op_type]  # type: ignore[name-defined]
         self.metrics = metrics
         self.feeds: Feeds | None = None
-        """Who follows what; None when the application has no feeds."""
+        """The subscription manager, or None if the application publishes no events."""
         if application.event_type is not None:
             frame_type |= Follow | Unfollow
             soon = connections.turn.soon
             self.feeds = Feeds(application, self.encode, soon, lambda: requests.leader, metrics)
         self.frame_type = frame_type
-        """What clients may send."""
+        """The union of the message types that clients may send."""
         self.decode = msgspec.msgpack.Decoder(frame_type).decode
         self.delay = delay
         self.listener: Listener | None = None
@@ -226,21 +239,21 @@ class ClientPort:
         self.arrivals = Arrivals(self, limits)
         self.take_in = self.arrivals.take_in
         self._turn = connections.turn
-        self._lost = NO_NODE  # the last leader whose connection was lost, until it is back
+        self._lost = NO_NODE  # Cleared when the link to that node is restored.
         self._reassured_at = 0.0
-        self._has_answered = False  # since then
-        self._writes_done = 0  # until then
+        self._has_answered = False  # Since the last keepalive check.
+        self._writes_done = 0  # As of the last keepalive check.
 
     @property
     def why_draining(self) -> str:
-        """For clients."""
+        """The explanation that clients receive while the port is draining."""
         node = self.local.node
         return (
             f"node {node} does not serve: {self.rival}" if self.rival else f"node {node} is stopping; ask another node"
         )
 
     def welcome(self, connection: FrameConnection, hello: ClientHello) -> ClientStream | None:
-        """Take a client's connection, or reject it and return None."""
+        """Complete a client's handshake and return its stream, or reject the connection and return None."""
         rejected = self.local.check_client(hello)
         is_held = self.arrivals.is_held
         if rejected is None and self.is_draining and not is_held:
@@ -274,7 +287,8 @@ class ClientPort:
         if self._members.addresses or self._members.revoked:
             connection.send(self.encode(self._members))
         client = ClientId(hello.client)
-        if self.requests.leader != node and not is_held:  # else it is told when its first request is taken
+        # While paused, the redirect is deferred to the first request.
+        if self.requests.leader != node and not is_held:
             word = self.direction(client, 0)
             if type(word) is Redirect:
                 self.metrics.client_redirects["connect"] += 1
@@ -286,14 +300,14 @@ class ClientPort:
         return stream
 
     def direction(self, client: ClientId, seq: int) -> Redirect | NoLeader:
-        """What this node, which does not lead, tells a client."""
+        """Build a non-leader's reply: a redirect to the leader, or `NoLeader` if none is known."""
         leader = self.requests.leader
         if leader == NO_NODE:
             return NoLeader(client, seq, RETRY_AFTER_MS, f"node {self.local.node} knows no leader now")
         return Redirect(client, seq, leader, self.addresses[leader])
 
     def on_link(self, node: NodeId, state: LinkState) -> None:
-        """If the connection to the leader is lost, requests wait until it is back, or another node leads."""
+        """Pause requests when the link to the leader is lost, until it is restored or another leader is elected."""
         if state is LinkState.UP:
             if node == self._lost:
                 self._lost = NO_NODE
@@ -302,7 +316,7 @@ class ClientPort:
             self.arrivals.hold(lambda: self.requests.leader not in (NO_NODE, self._lost), ELECTION_S)
 
     def tell_members(self, seats: Sequence[Seat]) -> None:
-        """Let all clients know where the cluster is now, also those that come later."""
+        """Announce the member addresses to all current and future clients."""
         self._tell(tuple(seat.address for seat in sorted(seats, key=lambda seat: seat.node)))
 
     def _tell(self, addresses: tuple[str, ...]) -> None:
@@ -313,11 +327,11 @@ class ClientPort:
                 stream.connection.send(self.encode(members))
 
     def _revoked(self) -> tuple[int, ...]:
-        """Never a member. A cluster that was made from a backup may use an id that was logged out in the old one."""
+        """Return the IDs of revoked nodes, excluding members, since a restored cluster may reuse a revoked ID."""
         return tuple(node for node in self.users.revoked_nodes() if node not in self.addresses)
 
     def _look_at_users(self) -> None:
-        """Rights have changed: whoever would not be let in any more has to go now, or may not follow what he does."""
+        """Close the connections whose credentials or subscriptions are invalid after a user table change."""
         for stream in list(self.streams):
             try:
                 if self.log_in.number_of(stream.connection.who, stream.token, is_in=True) != stream.user:
@@ -331,11 +345,11 @@ class ClientPort:
         self._tell(self._members.addresses)
 
     def is_here(self, client: int) -> bool:
-        """Whether a client is connected here."""
+        """Return whether a session is connected to this node."""
         return client ^ self.mask in self.callers
 
     def forget(self, stream: ClientStream) -> None:
-        """A connection has ended."""
+        """Release the queued requests, subscriptions and sessions of a closed connection."""
         if stream in self.streams:
             del self.streams[stream]
         self.arrivals.forget(stream)
@@ -348,7 +362,7 @@ class ClientPort:
                 del callers[client ^ self.mask]
 
     def _holds(self) -> Iterator[tuple[FrameConnection, int]]:
-        """What is kept for connections beside what they hold themselves, see `Room.holds`."""
+        """Yield (connection, bytes) for queued requests, sessions and subscriptions."""
         yield from self.arrivals.holds()
         for stream in self.streams:
             yield stream.connection, SESSION_BYTES * len(stream.clients)
@@ -360,7 +374,7 @@ class ClientPort:
     # Replies
 
     def answer(self, commands: Sequence[Command[Any] | Series[Any] | None], results: Sequence[Any]) -> None:
-        """Tell the clients that are connected here what their commands have led to. Never raises."""
+        """Send the results of applied commands to the clients connected to this node. This never raises."""
         callers, mask = self.callers, self.mask
         if not callers:
             return
@@ -394,7 +408,7 @@ class ClientPort:
                 if not answers:
                     touched.append(stream)
                 answers.append(answer)
-            if arrival is not None:  # else it was answered before: the client had repeated its request
+            if arrival is not None:  # None for a duplicate of a request that already got its reply.
                 del open_requests[seq]
                 if outcome(result) == "ok":
                     if not arrival.done:
@@ -411,7 +425,7 @@ class ClientPort:
             stream.send_answers()
 
     def answer_reads(self, asked: AskedReads, results: Sequence[Any]) -> None:
-        """Tell the results of reads to those who have asked."""
+        """Send the results of a read batch, and update the metrics."""
         if self.listener is not None:
             self.listener.on_answered(asked.reads)
         self._has_answered = True
@@ -441,19 +455,20 @@ class ClientPort:
             self.metrics.client_requests[operation, outcome] += count
 
     def turn_away(self, stream: ClientStream, operation: str, reply: Reply) -> None:
-        """A read was not answered."""
+        """Send an error or redirect in reply to a read."""
         if not stream.is_over:
             stream.send(reply)
             self._count_other(operation, reply)
 
     def reassure(self) -> None:
-        """Tell clients that wait only because much is asked that they need not ask elsewhere. To be called often.
+        """Send keepalives to clients whose requests are delayed only by load. Call this on every tick.
 
-        1. An answer takes longer than clients listen to silence. 2. Each goes to another node and asks again. 3. Every
-        command is decided twice, which takes twice as long.
+        Without keepalives, clients would time out and retry on other nodes. Every command would then be decided twice,
+        which doubles the load.
 
-        Not while nobody here is answered: another node may do better. Unless clients are not read, so that a snapshot
-        can grow: then it is enough that the disk works.
+        Keepalives are sent only while this node makes progress, since otherwise another node may do better. Progress
+        means that replies were sent, or that disk writes completed while requests were queued, as happens during a
+        snapshot.
         """
         now = self.connections.clock.seconds()
         if now - self._reassured_at < WORKING_S:
@@ -465,7 +480,8 @@ class ClientPort:
         self._has_answered, self._writes_done = False, requests.writes_done
         if not gets_on or not requests.has_much_to_do or requests.leader != self.local.node:
             return
-        waiting = dict.fromkeys(self.arrivals.waiting)  # what these have asked has not even been read
+        # These connections have requests that are not admitted yet.
+        waiting = dict.fromkeys(self.arrivals.waiting)
         for caller in self.callers.values():
             oldest = next(iter(caller.open.values()), None)
             if oldest is not None and now - oldest.time >= WORKING_S / 2:
@@ -487,13 +503,12 @@ class ClientPort:
             return "rejected"
 
     def on_failure(self, error: Exception, about: object) -> None:
-        """The application has raised where it was only asked what something is called."""
+        """Count and log an exception from an application hook that inspects a request or result."""
         self.metrics.application_failures["answer"] += 1
         _log.error("the application has raised an exception (answer): {text}", text=failure_text(error, about))
 
     def reply(self, client: int, reply: Reply) -> None:
-        """Send one reply at the end of this turn, if the client is connected here, unless it is one of those that wait.
-        Never raises or disturbs others."""
+        """Send a reply if the client is connected, after the reply delay if one applies. This never raises."""
         caller = self.callers.get(client ^ self.mask)
         if caller is None:
             return
@@ -506,7 +521,12 @@ class ClientPort:
         self._reply(client, reply)
 
     def give_up(self, text: str, at: Seat | None = None) -> None:
-        """No open request will be answered: let all be repeated. `at`: none was applied, and this node takes them."""
+        """Fail all pending requests so that clients retry them.
+
+        Args:
+            detail: The explanation to send when the outcome is unknown.
+            redirect_target: The member to redirect to instead. Pass it only if no pending request was applied.
+        """
         if self.delay is not None:
             self.delay.flush()
         for key, caller in list(self.callers.items()):
@@ -529,7 +549,7 @@ class ClientPort:
         self._count_other(arrival.operation, reply)
 
     def _count_other(self, operation: str, reply: Reply) -> None:
-        """A reply that is no answer."""
+        """Count a reply that carries no result."""
         outcome = _outcome(reply)
         if outcome == "redirected":
             self.metrics.client_redirects["request"] += 1
@@ -537,12 +557,12 @@ class ClientPort:
 
 
 def operations_of(application: Application) -> tuple[str, ...]:
-    """What metrics may call a request to this application."""
+    """Return all values of the metrics' operation label for an application."""
     return application.op_names if application.series_type is None else (*application.op_names, SERIES)
 
 
 def _outcome(reply: Reply) -> str:
-    """The word of the metrics for a reply that is no Answer."""
+    """Return the metrics' outcome label for a reply that carries no result."""
     match reply:
         case Refused(reason="overloaded"):
             return "overloaded"

@@ -1,6 +1,6 @@
-"""Answers that leave later: a node may be told to let bidders wait for their acknowledgement.
+"""Artificial reply latency for `--reply-delay`.
 
-The command is decided and applied at once; only its answer waits, in a queue with one timer. Nothing else does.
+Commands are decided and applied as usual. Only their replies wait, in a FIFO queue with a single timer.
 """
 
 from collections import deque
@@ -11,11 +11,12 @@ from paxos_twisted.transport.interfaces import Clock
 
 
 class AnswerDelay:
-    """Holds answers to some operations back for the same time each.
+    """Queue that delays replies to selected operations by a fixed time.
 
     Args:
-        seconds: how long, above 0.
-        operations: names of the operations whose answers wait.
+        clock: The clock for the timer.
+        seconds: The delay, which must be positive.
+        operations: The names of the operations whose replies are delayed.
     """
 
     def __init__(self, clock: Clock, seconds: float, operations: Iterable[str]) -> None:
@@ -23,14 +24,14 @@ class AnswerDelay:
         self.seconds = seconds
         self.operations = frozenset(operations)
         self._clock = clock
-        self._waiting: deque[tuple[float, Callable[[], None]]] = deque()  # (when, send), in the order of their times
+        self._waiting: deque[tuple[float, Callable[[], None]]] = deque()  # (due time, send function)
 
     def __len__(self) -> int:
         return len(self._waiting)
 
     @property
     def is_full(self) -> bool:
-        """Further answers leave at once."""
+        """Whether the queue is at capacity, in which case callers should reply immediately."""
         return len(self._waiting) >= ANSWERS_DELAYED_MAX
 
     def put(self, send: Callable[[], None]) -> None:
@@ -40,7 +41,7 @@ class AnswerDelay:
             self._clock.callLater(self.seconds, self._send_due)
 
     def flush(self) -> None:
-        """Send everything now: the node stops."""
+        """Send all delayed replies immediately."""
         while self._waiting:
             self._waiting.popleft()[1]()
 

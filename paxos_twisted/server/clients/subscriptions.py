@@ -1,12 +1,12 @@
-"""Feeds: clients follow topics of the application, and every event reaches each of them once and in order.
+"""Topic subscriptions, which deliver each application event to each subscriber once and in order.
 
-A follower is nothing but a position in a topic. Its events are read from the applied state when its connection takes
-them, so nothing is queued for it, however slow it is, and a follower that goes on elsewhere says from which position.
-What was forgotten in the state meanwhile shows as a gap in the positions.
+A subscription is only a cursor into a topic. Events are read from the applied state when the connection is writable, so
+a slow subscriber needs no queue and can resume from its position on another node. Events that the application has
+discarded in the meantime appear as a gap in the positions.
 
-    applied ──> topics that have grown ──> their followers are due ──> one or more Events each, as the connection takes
-                                                 │            ^
-                                                 └── blocked ─┘ when it has been read
+    commands applied ──> dirty topics ──> ready subscriptions ──> event frames
+                                              │            ^
+                                              └── blocked ─┘ when the connection drains
 """
 
 from collections.abc import Callable, Sequence
@@ -20,44 +20,43 @@ from paxos_twisted.protocol.command import Command, Refusal, Series
 from paxos_twisted.statemachine.application import Application
 
 FRAMES_AT_ONCE: Final = 16
-"""Different frames that are made in one turn, roughly: each may hold a hundred long events. The others follow in the
-next turns, and whoever waits for something else comes in between."""
+"""Approximate maximum number of distinct frames to encode per turn, so that other work is not starved."""
 
 FOLLOWERS_AT_ONCE: Final = 512
-"""The same of followers, who may get the same frame: to hand it to so many takes a few milliseconds."""
+"""Approximate maximum number of subscriptions to serve per turn. Serving this many takes a few milliseconds."""
 
 
 class FeedMetrics(Protocol):
-    """Where feeds count."""
+    """The metrics that the subscription manager updates."""
 
     feed_followers: int
     feed_events: int
 
 
 class Reader(Protocol):
-    """A connection whose client follows topics."""
+    """A client connection that can receive events."""
 
     @property
     def is_blocked(self) -> bool:
-        """The client does not read; `Feeds.on_writable` follows when it does again."""
+        """Whether the connection is backpressured. It calls `SubscriptionManager.on_writable` when it drains."""
         ...
 
     @property
     def room_bytes(self) -> int:
-        """How many more bytes of events may be sent in this turn; 0 or less: none."""
+        """The number of event bytes that can still be sent in this turn. It may be negative."""
         ...
 
     def send_events(self, payload: bytes) -> None:
-        """Send one frame at the end of this turn. Never raises."""
+        """Queue a frame for the end of this turn. This must not raise."""
         ...
 
     def on_no_leader(self) -> None:
-        """The node knows no leader any more: the client had better look for one elsewhere."""
+        """Notify the client that this node has lost its leader, so that it can fail over."""
         ...
 
 
 class Follower:
-    """A position of one reader in one topic."""
+    """A subscriber's cursor into one topic."""
 
     __slots__ = ("is_asked", "position", "reader", "topic")
 
@@ -65,18 +64,20 @@ class Follower:
         self.reader = reader
         self.topic = topic
         self.position = position
-        """Of the next event that the reader has not got; negative: counted from the end, and nothing was sent yet."""
+        """Position of the next event to send. A negative initial value is relative to the end of the topic."""
         self.is_asked = True
-        """The reader waits for an answer, be it empty."""
+        """Whether a frame must be sent to acknowledge the subscription, even if there are no events."""
 
 
 class Feeds:
-    """All followers at one node. Implements the driver's `Feeds`.
+    """The subscriptions on one node.
 
     Args:
-        encode: encodes one frame.
-        soon: asks for the end of this turn, and so for `push`.
-        leader: the node's known leader, or NO_NODE.
+        application: The source of events.
+        encode: Encodes a frame payload.
+        schedule_flush: Requests an end-of-turn flush, in which events are delivered.
+        leader: Returns the known leader, or `NO_NODE`.
+        metrics: The metrics to update.
     """
 
     def __init__(
@@ -94,16 +95,16 @@ class Feeds:
         self._metrics = metrics
         self._topics: dict[str, dict[Follower, None]] = {}
         self.readers: dict[Reader, dict[str, Follower]] = {}
-        """Who follows which topics."""
-        self._grown: dict[str, None] = {}  # topics with new events
-        self._due: dict[Follower, None] = {}  # followers that may have something to get, in a fair order
-        self._blocked: dict[Follower, None] = {}  # … and whose connections take nothing now
+        """Each subscriber's subscriptions, by topic."""
+        self._grown: dict[str, None] = {}  # Topics with new events.
+        self._due: dict[Follower, None] = {}  # Subscriptions that may have events, in FIFO order.
+        self._blocked: dict[Follower, None] = {}  # Subscriptions that wait for their connection to drain.
         self._has_leader = True
 
-    # From connections
+    # Called by connections
 
     def take(self, reader: Reader, message: Follow | Unfollow) -> str | None:
-        """Take a client's wish. Returns what is wrong with it, or None."""
+        """Add, reposition or remove a subscription, and return an error message or None."""
         follows = self.readers.setdefault(reader, {})
         follower = follows.get(message.topic)
         if isinstance(message, Unfollow):
@@ -124,7 +125,7 @@ class Feeds:
         return None
 
     def on_writable(self, reader: Reader) -> None:
-        """A connection takes bytes again."""
+        """Resume the blocked subscriptions of a connection that has drained."""
         for follower in self.readers.get(reader, {}).values():
             if follower in self._blocked:
                 del self._blocked[follower]
@@ -132,20 +133,20 @@ class Feeds:
                 self._soon()
 
     def forget(self, reader: Reader) -> None:
-        """A connection has ended."""
+        """Remove all subscriptions of a closed connection."""
         for follower in list(self.readers.get(reader, {}).values()):
             self._drop(follower)
         self.readers.pop(reader, None)
 
-    # From the driver
+    # Called by the driver
 
     @property
     def is_followed(self) -> bool:
-        """Somebody follows something."""
+        """Whether any subscription exists."""
         return bool(self._topics)
 
     def on_applied(self, commands: Sequence[Command[Any] | Series[Any] | None], results: Sequence[Any]) -> None:
-        """Note which topics have grown; all of them, if the application raises instead of saying it."""
+        """Mark the topics affected by applied commands as dirty, or all topics if the application raises."""
         feeds_of, topics, grown = self._application.feeds_of, self._topics, self._grown
         try:
             for command, result in zip(commands, results, strict=True):
@@ -158,22 +159,27 @@ class Feeds:
             raise
 
     def on_installed(self) -> None:
-        """Anything may have grown."""
+        """Mark all topics as dirty, as is necessary after a snapshot is installed."""
         self._grown.update(dict.fromkeys(self._topics))
 
     def push(self) -> None:
-        """Send every follower what its connection takes now. If the application raises, the others get theirs first."""
+        """Deliver pending events within the per-turn limits.
+
+        An exception from the application is re-raised after the other subscriptions have been served.
+        """
         self._watch_leader()
         for topic in self._grown:
             self._due.update(self._topics.get(topic, {}))
         self._grown.clear()
         if not self._due:
             return
-        frames: dict[tuple[str, int], tuple[int, int, bytes]] = {}  # followers at the same position share a frame
+        # Subscriptions at the same position share a frame.
+        frames: dict[tuple[str, int], tuple[int, int, bytes]] = {}
         trouble: Exception | None = None
         served = 0
         for first in list(islice(self._due, FOLLOWERS_AT_ONCE)):
-            for follower in list(self.readers[first.reader].values()):  # together they need one system call
+            # Serve them together to share one system call.
+            for follower in list(self.readers[first.reader].values()):
                 if follower not in self._due:
                     continue
                 if len(frames) >= FRAMES_AT_ONCE and (follower.topic, follower.position) not in frames:
@@ -191,10 +197,10 @@ class Feeds:
         if trouble is not None:
             raise trouble
 
-    # Inside
+    # Internal helpers
 
     def _serve(self, follower: Follower, frames: dict[tuple[str, int], tuple[int, int, bytes]]) -> None:
-        """Send up to one buffer of events; the rest is due in the next turn, or once the client has read."""
+        """Send events until the subscription is caught up or the connection's buffer is full."""
         reader = follower.reader
         while True:
             if reader.is_blocked:
@@ -232,7 +238,7 @@ class Feeds:
         self._metrics.feed_followers -= 1
 
     def _watch_leader(self) -> None:
-        """Followers ask for nothing that would tell them that this node is cut off, so they are told."""
+        """Notify subscribers when the leader is lost. They send no requests, so they cannot detect a partition."""
         has_leader = self._leader() != NO_NODE
         if has_leader is not self._has_leader:
             self._has_leader = has_leader

@@ -1,4 +1,4 @@
-"""Messages that the fault layer lets wait."""
+"""Timer queue for messages that fault injection delays."""
 
 import heapq
 from collections.abc import Callable
@@ -11,7 +11,7 @@ Item = TypeVar("Item")
 
 
 class HeldMessages(Generic[Item]):
-    """Hands each message to `release` when it is due; those due in the same millisecond in the order of sending."""
+    """Queue that passes each item to `release` when it is due. Items with equal due times keep their order."""
 
     def __init__(self, clock: Clock, release: Callable[[Item], None]) -> None:
         self._clock = clock
@@ -21,11 +21,11 @@ class HeldMessages(Generic[Item]):
         self._timer: DelayedCall | None = None
 
     def now_ms(self) -> int:
-        """The clock that `hold` means, in milliseconds."""
+        """Return the current time in milliseconds, on the clock that `schedule` uses."""
         return int(self._clock.seconds() * 1000)
 
     def hold(self, due_ms: int, item: Item) -> bool:
-        """Keep a message until `due_ms`. False: too many are waiting already, it is not kept."""
+        """Schedule an item for `due_ms`, or drop it and return False if the queue is full."""
         if len(self._heap) >= FAULT_MESSAGES_HELD_MAX:
             return False
         self._number += 1
@@ -36,7 +36,7 @@ class HeldMessages(Generic[Item]):
         return True
 
     def release_due(self) -> None:
-        """Release what is due. To be called also before a message passes that is not held."""
+        """Release all due items. Call this before sending an undelayed message, to preserve ordering."""
         if not self._heap:
             return
         now = self.now_ms()
@@ -45,13 +45,13 @@ class HeldMessages(Generic[Item]):
         self._set_timer()
 
     def release_all(self) -> None:
-        """Release everything: the faults have been taken out."""
+        """Release all items immediately."""
         while self._heap:
             self._release(heapq.heappop(self._heap)[2])
         self._set_timer()
 
     def clear(self) -> None:
-        """Forget everything."""
+        """Discard all items."""
         self._heap.clear()
         self._set_timer()
 

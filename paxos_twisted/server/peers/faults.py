@@ -1,16 +1,16 @@
-"""The one message-fault layer: loss, delay, duplication, reordering, partitions, drawn from a seed.
+"""Seeded message fault injection: loss, delay, duplication, reordering and partitions.
 
-It sits above the transport and decides what becomes of a message; it knows neither sockets nor clocks. The simulator
-and the live node (on request, through the authenticated admin call) use the same code.
+The fault layer sits above the transport and performs no I/O. It is shared by the simulator and by live nodes, where it
+is enabled through the admin API.
 
-A rule names a direction, which messages it is for, and what happens to them:
+A rule consists of a direction, an optional message filter and one or more faults:
 
-    1->2 loss=0.2                      one message in five from node 1 to node 2 is lost
-    *->* delay=20ms jitter=5ms         every message takes 20 to 25 ms
-    1<->* partition                    node 1 is cut off, in both directions
-    3->1 kinds=Learn,Accept pause=2s   these two kinds are held for two seconds, others pass
+    1->2 loss=0.2                      drop 20% of the messages from node 1 to node 2
+    *->* delay=20ms jitter=5ms         delay every message by 20 to 25 ms
+    1<->* partition                    isolate node 1 in both directions
+    3->1 kinds=Learn,Accept pause=2s   hold these two message types for two seconds
 
-Rules add up: a message is delivered if no rule drops it, after the sum of all delays.
+Rules are cumulative. A message that no rule drops is delivered after the sum of all delays.
 """
 
 import random
@@ -29,63 +29,63 @@ Probability = Annotated[float, Meta(ge=0.0, le=1.0)]
 Milliseconds = Annotated[int, Meta(ge=0, le=3_600_000)]
 
 NORMAL: Final = (0,)
-"""Plan of a message that nothing happens to: one copy, at once."""
+"""Delivery plan for an unaffected message: one copy, with no delay."""
 
 DROPPED: Final = ()
-"""Plan of a message that never arrives."""
+"""Delivery plan for a dropped message."""
 
 
 class FaultError(ValueError):
-    """The rules are not understood or make no sense. The text says which one and why."""
+    """A fault rule is malformed or invalid for this cluster."""
 
 
 class Rule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
-    """What happens to the messages of one direction. Probabilities are of one message, times in milliseconds."""
+    """The faults to inject into messages from `src` to `dst`. Probabilities apply per message."""
 
     src: Place = "*"
     dst: Place = "*"
     both: bool = False
-    """The rule holds for the way back as well."""
+    """Whether the rule also applies in the reverse direction."""
     kinds: tuple[str, ...] = ()
-    """Names of message types, e.g. "Accept". Empty: all."""
+    """The message type names to match, such as "Accept". An empty tuple matches all types."""
     loss: Probability = 0.0
     partition: bool = False
-    """Everything is lost."""
+    """Whether to drop all matching messages."""
     delay_ms: Milliseconds = 0
     jitter_ms: Milliseconds = 0
-    """Up to this much more delay, evenly distributed. The order of messages stays."""
+    """Maximum additional delay, uniformly distributed. Jitter does not reorder messages."""
     duplicate: Probability = 0.0
     duplicate_ms: Milliseconds = 0
-    """The copy comes up to this much later."""
+    """Maximum delay of a duplicate relative to the original."""
     reorder: Probability = 0.0
     reorder_ms: Milliseconds = 50
-    """A reordered message comes this much later, and others overtake it."""
+    """Additional delay of a reordered message, during which later messages overtake it."""
     pause_ms: Milliseconds = 0
-    """Messages are held until this long after the rules were set."""
+    """Time after the rules are installed during which messages are held."""
 
     def matches(self, src: NodeId, dst: NodeId) -> bool:
-        """Whether messages from `src` to `dst` are meant."""
+        """Return whether the rule applies to messages from `src` to `dst`."""
         return self._is_way(src, dst) or (self.both and self._is_way(dst, src))
 
     def _is_way(self, src: NodeId, dst: NodeId) -> bool:
         return self.src in ("*", src) and self.dst in ("*", dst)
 
     def does_nothing(self) -> bool:
-        """A rule without any fault is a mistake of its author."""
+        """Return whether the rule specifies no fault."""
         faults = (self.loss, self.delay_ms, self.jitter_ms, self.duplicate, self.reorder, self.pause_ms)
         return not (self.partition or any(faults))
 
 
 class FaultRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What `POST /admin/fault` takes. No rules: the layer is taken out again."""
+    """The body of `POST /admin/fault`. An empty rule list disables fault injection."""
 
     seed: Annotated[int, Meta(ge=0, le=2**63 - 1)] = 0
     rules: Annotated[tuple[str | Rule, ...], Meta(max_length=FAULT_RULES_MAX)] = ()
-    """Each one in the text form or as an object."""
+    """The rules, each in text form or as an object."""
 
 
 class FaultLayer:
-    """Decides the fate of messages. The same seed, rules and calls give the same fates."""
+    """Planner of message faults. It is deterministic for a given seed, rule set and call sequence."""
 
     __slots__ = ("_fifo", "_pairs", "_random", "_set_ms", "delayed", "dropped", "duplicated", "rules")
 
@@ -97,13 +97,13 @@ class FaultLayer:
         self._random = rng
         self._set_ms = now_ms
         self._pairs: dict[tuple[NodeId, NodeId], tuple[Rule, ...]] = {}
-        # Time at which the newest message of a flow arrives: none that is not reordered may come before it.
+        # The latest delivery time per flow. Only reordered messages may be delivered before it.
         self._fifo: dict[tuple[NodeId, NodeId, str], int] = {}
 
     def plan(self, src: NodeId, dst: NodeId, message: Any, now_ms: int) -> tuple[int, ...]:
-        """Return after how many milliseconds each copy of a message arrives: (0,) normally, () if it is lost.
+        """Return the delay in milliseconds for each copy of a message, or an empty tuple to drop it.
 
-        Messages that arrive in the same millisecond must be delivered in the order in which they were sent.
+        The caller must deliver messages that are due in the same millisecond in the order they were sent.
         """
         rules = self._rules_of(src, dst)
         if not rules:
@@ -116,7 +116,7 @@ class FaultLayer:
             if rule.kinds:
                 if kind not in rule.kinds:
                     continue
-                flow = kind  # messages of other kinds may overtake the ones that a rule singles out
+                flow = kind  # Other message types may overtake the types that a rule selects.
             if rule.partition or (rule.loss and chance() < rule.loss):
                 self.dropped += 1
                 return DROPPED
@@ -142,10 +142,10 @@ class FaultLayer:
         return (delay, *(delay + lag for lag in copies))
 
     def cuts(self, src: NodeId, dst: NodeId, message: Any) -> bool:
-        """Whether a partition keeps this message from arriving; for the receiving side of a live node.
+        """Return whether a partition drops this message at the receiver.
 
-        A live node plans what it sends. What it receives it only cuts, so that rules set on one node cut it off in both
-        directions, and rules set on all nodes do not hit a message twice.
+        A live node applies all faults when sending, but only partitions when receiving. Rules on a single node can thus
+        isolate it in both directions, and rules on all nodes do not affect a message twice.
         """
         for rule in self._rules_of(src, dst):
             if rule.partition and (not rule.kinds or type(message).__name__ in rule.kinds):
@@ -164,10 +164,10 @@ class FaultLayer:
 def read_request(
     order: Mapping[str, Any], members: Collection[NodeId], kinds: Collection[str]
 ) -> tuple[int, tuple[Rule, ...]]:
-    """Return the seed and the rules of a `FaultRequest` that came as a JSON object.
+    """Validate the JSON form of a `FaultRequest`, and return its seed and rules.
 
     Raises:
-        FaultError: with one sentence for people that says what is wrong where.
+        FaultError: The request or one of its rules is invalid.
     """
     try:
         request = msgspec.convert(order, FaultRequest)
@@ -179,10 +179,10 @@ def read_request(
 
 
 def check_rules(rules: Sequence[Rule], members: Collection[NodeId], kinds: Collection[str]) -> None:
-    """Check that rules speak of nodes and message types that exist, and do something.
+    """Check that each rule specifies a fault and refers to existing nodes and message types.
 
     Raises:
-        FaultError: naming the first rule that does not.
+        FaultError: A rule is invalid. The message names the first such rule.
     """
     for rule in rules:
         text = format_rule(rule)
@@ -211,10 +211,10 @@ _FIELDS = {
 
 
 def parse_rule(text: str) -> Rule:
-    """Read one rule in the text form, e.g. "1<->2 delay=20ms loss=0.1".
+    """Parse a rule in text form, such as "1<->2 delay=20ms loss=0.1".
 
     Raises:
-        FaultError: with the word that is not understood.
+        FaultError: The rule is malformed.
     """
     match = _RULE.fullmatch(text.strip())
     if match is None:
@@ -240,7 +240,7 @@ def parse_rule(text: str) -> Rule:
 
 
 def format_rule(rule: Rule) -> str:
-    """The rule in the text form; `parse_rule` reads it back."""
+    """Format a rule in the text form that `parse_rule` accepts."""
     words = [f"{rule.src}{'<->' if rule.both else '->'}{rule.dst}"]
     if rule.kinds:
         words.append("kinds=" + ",".join(rule.kinds))
@@ -269,7 +269,7 @@ def _probability(rule: str, word: str, value: str) -> float:
         probability = float(value)
     except ValueError:
         probability = -1.0
-    if not 0.0 <= probability <= 1.0:  # not a number is neither
+    if not 0.0 <= probability <= 1.0:  # Also rejects NaN.
         raise FaultError(f"rule {rule!r}: {word!r} needs a probability from 0 to 1")
     return probability
 

@@ -1,18 +1,20 @@
-"""The stream that this node dials to one peer, and its life.
+"""The outbound connection to one peer, and its reconnection state machine.
 
-    phase      event                          next       besides
-    STOPPED    start                          DIALLING
-    DIALLING   connected                      GREETING   say PeerHello
-    DIALLING   no connection                  WAITING    tell REFUSED if refused after a loss
-    GREETING   PeerWelcome                    UP         tell UP
-    GREETING   Rejected, nonsense, timeout    WAITING    log it, once per change
-    GREETING   lost                           WAITING    the same
-    UP         lost                           WAITING    tell LOST
-    WAITING    timer                          DIALLING   at once after a loss, then backing off
-    any        stop                           STOPPED    tell nothing
+The transitions are:
 
-A crashed process closes its sockets, so a peer's death shows as LOST and, a moment later, REFUSED. That is why the
-first redial is immediate: no detector delay is needed to tell a dead process from a broken connection.
+    phase        event                          next phase   action
+    STOPPED      start                          DIALING
+    DIALING      connected                      HANDSHAKING  send PeerHello
+    DIALING      connection failed              WAITING      report REFUSED if refused after LOST
+    HANDSHAKING  PeerWelcome                    UP           report UP
+    HANDSHAKING  rejected, invalid, timed out   WAITING      log the error if it has changed
+    HANDSHAKING  connection lost                WAITING      log the error if it has changed
+    UP           connection lost                WAITING      report LOST
+    WAITING      timer                          DIALING      immediately after a loss, then with backoff
+    any          stop                           STOPPED
+
+The kernel closes the sockets of a crashed process, so a crash appears as LOST followed by REFUSED. The immediate first
+redial thus distinguishes a crash from a broken connection without waiting for the failure detector.
 """
 
 import random
@@ -53,7 +55,7 @@ _log = Logger()
 
 
 class Phase(Enum):
-    """Where the stream's life stands."""
+    """The state of an outbound peer connection."""
 
     STOPPED = "stopped"
     WAITING = "waiting"
@@ -63,7 +65,7 @@ class Phase(Enum):
 
 
 class PeerLink:
-    """Keeps one stream to one peer, and sends on it."""
+    """An automatically reconnecting outbound connection to one peer."""
 
     def __init__(
         self,
@@ -81,17 +83,17 @@ class PeerLink:
         self.address = address
         self.phase = Phase.STOPPED
         self.sent: dict[type[Any], int] = dict.fromkeys(kinds, 0)
-        """Messages by type."""
+        """Number of messages sent, by type."""
         self.dropped = {"overflow": 0, "unconnected": 0}
-        """Messages not sent: the peer does not read, or is not connected."""
+        """Number of messages dropped because the buffer was full or the link was down."""
         self.connects = 0
-        """How often the stream came up."""
+        """Number of successful handshakes."""
         self.rejection = ""
-        """Why the peer does not let us in, or we do not let it; empty when nothing is wrong."""
+        """The reason either side rejected the handshake, or an empty string."""
         self.reason = ""
-        """With which the peer has rejected the last greeting; empty: it has not, or nobody is there any more."""
+        """The code of the last rejection. It is empty after a successful handshake or a failed dial."""
         self.trouble = ""
-        """Why there is no connection to the peer; empty when there is one."""
+        """The reason the peer is unreachable, or an empty string."""
         self._bytes_of_past_streams = 0
         self._local = local
         self._sockets = sockets
@@ -99,15 +101,15 @@ class PeerLink:
         self._rng = rng
         self._on_link = on_link
         self._told: LinkState | None = None
-        self._attempts = 0  # dials since the stream was last up for a while
+        self._attempts = 0  # Dials since the link was last stable.
         self._up_from = 0.0
         self._timer: DelayedCall | None = None
         self._connector: Connector | None = None
         self._connection: FrameConnection | None = None
-        self._stream: FrameConnection | None = None  # the connection, while UP
+        self._stream: FrameConnection | None = None  # Equal to `_connection` while the link is up.
         self._retry_immediately = False  # The peer connected to this node during the current attempt.
 
-    # What the peer links call
+    # Called by the peer manager
 
     @property
     def is_up(self) -> bool:
@@ -116,25 +118,25 @@ class PeerLink:
 
     @property
     def is_closing(self) -> bool:
-        """Whether what still comes in does not matter."""
+        """Whether the connection is closed or closing, so that further input can be ignored."""
         return self._connection is None or not self._connection.is_open
 
     @property
     def bytes_sent(self) -> int:
-        """Bytes handed to the system for this peer, greetings included."""
+        """Total bytes written to this peer, including handshakes."""
         return self._bytes_of_past_streams + (self._connection.bytes_out if self._connection else 0)
 
     @property
     def bytes_waiting(self) -> int:
-        """Bytes that wait for the peer to read."""
+        """Bytes of output that have not yet been passed to the transport."""
         return self._stream.out_bytes if self._stream else 0
 
     def rtt_ms(self) -> float | None:
-        """The stream's round trip time, or None."""
+        """Return the connection's round-trip time, or None if it is unavailable."""
         return round_trip_ms(self._stream) if self._stream else None
 
     def send(self, payload: bytes, kind: type[Any]) -> None:
-        """Send one encoded message, or drop it as if the network had lost it."""
+        """Send an encoded message, or drop it if the link is down or its buffer is full."""
         stream = self._stream
         if stream is None:
             self.dropped["unconnected"] += 1
@@ -150,7 +152,7 @@ class PeerLink:
         self._dial()
 
     def hurry(self) -> None:
-        """Dial now instead of later: the peer has just greeted us, so it is there, and in this epoch."""
+        """Skip the backoff, because an inbound handshake has shown that the peer is up and in this epoch."""
         if self.phase is Phase.WAITING:
             self._cancel_timer()
             self._dial()
@@ -167,18 +169,18 @@ class PeerLink:
         elif self._connector is not None:
             self._connector.disconnect()
 
-    # What happens to the stream
+    # Connection events
 
     def on_connected(self) -> FrameConnection:
-        """The peer has accepted the connection: greet it."""
+        """Create the protocol for a newly connected socket."""
         self._connection = FrameConnection(self._connections, _Outgoing(self), HANDSHAKE_BYTES_MAX)
         return self._connection
 
     def on_made(self) -> None:
-        """The connection can be written to."""
+        """Send the handshake and start its timeout."""
         connection = self._connection
         assert connection is not None
-        if self.phase is Phase.STOPPED:  # stopped while the connection was being made
+        if self.phase is Phase.STOPPED:  # The link was stopped while connecting.
             connection.abort()
             return
         self.phase = Phase.GREETING
@@ -188,7 +190,7 @@ class PeerLink:
         self._timer = self._connections.clock.callLater(HANDSHAKE_TIMEOUT_S, self._on_silence)
 
     def on_failed(self, reason: Failure) -> None:
-        """There is no connection."""
+        """Record a failed dial and schedule the next attempt."""
         self._connector, self.reason = None, ""
         if self.phase is Phase.STOPPED:
             return
@@ -198,7 +200,7 @@ class PeerLink:
         self._wait()
 
     def on_greeting(self, payload: bytes) -> None:
-        """The peer has answered our greeting, or sends what it must not send."""
+        """Process the peer's handshake reply. Any later frame is a protocol error."""
         assert self._connection is not None
         if self.phase is not Phase.GREETING:
             self._give_up("frame", f"node {self.peer} sends on a stream that only we send on")
@@ -230,16 +232,16 @@ class PeerLink:
         self._tell(LinkState.UP)
 
     def on_bad_stream(self, text: str) -> None:
-        """What comes back is no sequence of frames."""
+        """Close the connection after malformed input."""
         if self.phase is Phase.GREETING:
             self._reject(f"what answers our greeting is no node: {text}")
         else:
             self._give_up("frame", f"node {self.peer}: {text}")
 
     def on_lost(self) -> None:
-        """The connection is gone."""
+        """Report the loss if the link was up, and schedule a redial."""
         was_up = self._stream is not None
-        if self.phase is Phase.GREETING and self._timer is not None:  # nobody here has given up
+        if self.phase is Phase.GREETING and self._timer is not None:  # This link did not initiate the close.
             if self._connection is not None and self._connection.trouble:
                 self._note_rejection(self._connection.trouble)
             else:
@@ -252,7 +254,7 @@ class PeerLink:
             return
         if was_up:
             if self._connections.clock.seconds() - self._up_from >= REDIAL_MAX_S:
-                self._attempts = 0  # else a peer that accepts and closes would be dialled without end
+                self._attempts = 0  # Reset only after a stable period, so that a flapping peer causes backoff.
             self._tell(LinkState.LOST)
         self._wait()
 
@@ -275,7 +277,7 @@ class PeerLink:
         wait_s = 0.0
         if self._attempts and not self._retry_immediately:
             wait_s = min(REDIAL_MAX_S, REDIAL_MIN_S * 2.0 ** min(self._attempts - 1, 10))
-            wait_s *= 0.5 + self._rng.random() / 2  # else nodes that start together dial together for ever
+            wait_s *= 0.5 + self._rng.random() / 2  # Jitter keeps nodes from redialing in lockstep.
         self._timer = self._connections.clock.callLater(wait_s, self._dial)
 
     def _on_silence(self) -> None:
@@ -284,9 +286,9 @@ class PeerLink:
         self._close()
 
     def _note_trouble(self, text: str) -> None:
-        """Say once why the peer cannot be reached, and again when that changes."""
+        """Record why the peer is unreachable, and log the reason if it has changed."""
         if self.phase is Phase.GREETING:
-            self.rejection = ""  # somebody else answers there now
+            self.rejection = ""  # The earlier rejection no longer describes this endpoint.
         if text != self.trouble:
             self.trouble = text
             _log.info(
@@ -305,7 +307,7 @@ class PeerLink:
                 "no link to node {peer} at {address}: {text}", peer=self.peer, address=str(self.address), text=text
             )
         self.trouble = ""
-        self._attempts = 10  # somebody has to change something first
+        self._attempts = 10  # Use the maximum backoff, since a rejection usually needs operator action.
 
     def _give_up(self, reason: str, text: str) -> None:
         self._connections.count("peer", reason, text)
@@ -314,7 +316,7 @@ class PeerLink:
     def _close(self) -> None:
         assert self._connection is not None
         self._cancel_timer()
-        self._connection.abort()  # the rest comes with on_lost
+        self._connection.abort()  # `on_connection_lost` does the cleanup.
 
     def _cancel_timer(self) -> None:
         if self._timer is not None and self._timer.active():
@@ -323,7 +325,7 @@ class PeerLink:
 
 
 class _Outgoing:
-    """The role of a connection that we dialled."""
+    """Frame handler that forwards an outbound connection's events to its `PeerLink`."""
 
     def __init__(self, link: PeerLink) -> None:
         self._link = link
@@ -341,14 +343,14 @@ class _Outgoing:
         self._link.on_bad_stream(text)
 
     def on_blocked(self, is_blocked: bool) -> None:
-        """`FrameConnection.out_bytes` grows meanwhile, up to the limit that `PeerLink.send` sees to."""
+        """Ignore backpressure, because `PeerLink.send` bounds the output buffer."""
 
     def on_lost(self) -> None:
         self._link.on_lost()
 
 
 class _Dial(ClientFactory[Protocol]):
-    """One connection attempt."""
+    """Factory for a single connection attempt."""
 
     noisy = False
 

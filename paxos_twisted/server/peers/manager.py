@@ -1,9 +1,8 @@
-"""The peer links: to every other node a stream that we dial, and from every other node the stream that it dialled.
+"""Peer networking, with one outbound and one inbound connection per peer.
 
-Data flows only from the one who dialled: messages of one node to another never overtake each other, and who sent a
-message is known from the handshake. `PeerLinks` is the `Network` of the driver.
+Messages flow only from the dialing side. This keeps them in FIFO order, and the handshake identifies their sender.
 
-Each epoch has its own `PeerLinks` and its own connections. The handshake rejects peers in any other epoch, so a
+Each epoch has its own `PeerManager` and its own connections. The handshake rejects peers in any other epoch, so a
 message never crosses an epoch boundary.
 """
 
@@ -30,20 +29,23 @@ from paxos_twisted.server.peers.link import PeerLink
 from paxos_twisted.transport.transport import Sockets
 
 LISTEN_S: Final = DIAL_TIMEOUT_S + REDIAL_MAX_S
-"""Whoever misses this node has dialled it by then."""
+"""Time within which any existing member that expects this node will have dialed it."""
 
 _log = Logger()
 
 
 class PeerLinks:
-    """Sends messages to peers and hands over theirs.
+    """The connections to and from all peers. Implements the driver's `Network` interface.
 
     Args:
-        addresses: of every other node.
-        message_type: the union of all messages between nodes (msgspec structs with tags).
-        receive: takes (sender, message). Must not raise.
-        on_link: takes what a dialled stream went through. Must not raise.
-        rng: for the jitter of redials.
+        local_node: The properties to announce and check in handshakes.
+        addresses: The address of every other node.
+        message_type: The union of all peer messages, which are tagged msgspec structs.
+        sockets: The factory for outbound connections.
+        connections: The node's connection registry.
+        receive: Called with (sender, message) for each incoming message. It must not raise.
+        on_link: Called with (peer, state) when an outbound link changes state. It must not raise.
+        rng: The source of backoff jitter.
     """
 
     def __init__(
@@ -61,22 +63,21 @@ class PeerLinks:
         self.local = local
         self.on_newer_epoch: Callable[[], None] = lambda: None
         self._epoch_heard = local.epoch
-        self._stranger = NO_NODE, 0.0  # who is no member and has greeted from a later epoch; until when that counts
+        self._stranger = NO_NODE, 0.0  # (node, expiry) for a non-member that dialed from a later epoch.
         self._listened_s = connections.clock.seconds() + LISTEN_S
         self._is_stopped = False
         self.kinds: tuple[type[Any], ...] = get_args(message_type) or (message_type,)
-        """The message types."""
         new_link = partial(
             PeerLink, local=local, sockets=sockets, connections=connections, rng=rng, on_link=on_link, kinds=self.kinds
         )
         self.links = {peer: new_link(peer=peer, address=address) for peer, address in sorted(addresses.items())}
         self.streams: dict[NodeId, PeerStream] = {}
-        """The streams that peers have dialled."""
+        """The inbound connections, by peer."""
         self.received: dict[NodeId, dict[type[Any], int]] = {peer: dict.fromkeys(self.kinds, 0) for peer in self.links}
         self.faults: FaultLayer | None = None
-        """None, normally. Set it with `set_faults`."""
+        """The active fault layer, if any. Use `set_faults` to change it."""
         self.on_send: list[Callable[[tuple[NodeId, ...], Any], None]] = []
-        """Are told (receivers, message) of each message that leaves. Must not raise."""
+        """Callbacks that receive (receivers, message) for each outgoing message. They must not raise."""
         self.receive = receive
         self.decode = msgspec.msgpack.Decoder(message_type).decode
         self.have_sender = frozenset(kind for kind in self.kinds if "sender" in kind.__struct_fields__)
@@ -84,7 +85,7 @@ class PeerLinks:
         self._bytes_of_past_streams = dict.fromkeys(self.links, 0)
         self._refusals: dict[NodeId, str] = {}
         self._encode = msgspec.msgpack.Encoder().encode
-        self._injected = 0  # messages dropped by fault layers that have been taken out
+        self._injected = 0  # Messages dropped by previous fault layers.
         self._held: HeldMessages[tuple[PeerLink, bytes, type[Any]]] = HeldMessages(
             connections.clock, lambda item: item[0].send(item[1], item[2])
         )
@@ -99,7 +100,7 @@ class PeerLinks:
     def stop(self) -> None:
         """Stop dialing and delivering messages, and close all connections after flushing pending writes."""
         self._is_stopped = True
-        self.receive = lambda sender, message: None  # whoever took them may be in the next epoch soon
+        self.receive = lambda sender, message: None  # The receiver may be about to switch epochs.
         self._held.clear()
         for link in self.links.values():
             link.stop()
@@ -107,12 +108,13 @@ class PeerLinks:
             stream.connection.finish()
 
     def send(self, receivers: tuple[NodeId, ...], message: Any) -> None:
-        """Send a message at the end of this turn, encoded once. It may be lost; it never arrives changed."""
+        """Encode a message once and queue it for each receiver. Delivery is best effort."""
         payload = self._encode(message)
         kind = type(message)
         for tell in self.on_send:
             tell(receivers, message)
-        if len(payload) > LIMITS.frame_bytes:  # the limits are such that this cannot be; better lost than a dead node
+        # The limits should rule this out; a lost message is better than a crash.
+        if len(payload) > LIMITS.frame_bytes:
             _log.error("a {kind} of {size} bytes is not sent", kind=kind.__name__, size=len(payload))
             return
         if self.faults is not None:
@@ -122,14 +124,14 @@ class PeerLinks:
             self.links[node].send(payload, kind)
 
     def set_faults(self, faults: FaultLayer | None) -> None:
-        """Put the message-fault layer in, or take it out. Messages that the layer before it holds go out at once."""
+        """Install or remove the fault layer, and immediately send the messages that the previous one delayed."""
         if self.faults is not None:
             self._injected += self.faults.dropped
         self.faults = faults
         self._held.release_all()
 
     def dropped(self) -> dict[str, int]:
-        """Messages that were not sent, or not taken in, by reason."""
+        """Return the number of dropped messages by reason."""
         total = {"injected": self._injected + (self.faults.dropped if self.faults else 0)}
         for link in self.links.values():
             for reason, count in link.dropped.items():
@@ -137,7 +139,7 @@ class PeerLinks:
         return total
 
     def now_ms(self) -> int:
-        """The time that a `FaultLayer` for `set_faults` has to start with."""
+        """Return the current time on the clock that a `FaultLayer` must be created with."""
         return self._held.now_ms()
 
     def _send_with_faults(
@@ -157,7 +159,7 @@ class PeerLinks:
     # Receiving
 
     def welcome(self, connection: FrameConnection, hello: PeerHello) -> "PeerStream | None":
-        """Take a peer's stream, or reject it and return None."""
+        """Complete a peer's handshake and return its stream, or reject the connection and return None."""
         node = hello.sender
         rejected = self.local.check_peer(hello, connection.who)
         if self._is_stopped:
@@ -174,8 +176,8 @@ class PeerLinks:
         self._refusals.pop(node, None)
         old = self.streams.get(node)
         if old is not None:
-            # The peer has dialled again: it gave the old stream up, even if we have not noticed its end yet. What is
-            # still in there would come after newer messages.
+            # The peer has abandoned its old connection, even if it still looks open here. Data left on it would arrive
+            # after newer messages.
             old.connection.abort()
             old.on_lost()
         connection.reader.bytes_max = LIMITS.frame_bytes
@@ -183,8 +185,8 @@ class PeerLinks:
         connection.send(self._encode(PeerWelcome(self.local.format, self.local.node)))
         stream = PeerStream(self, connection, node)
         self.streams[node] = stream
-        # It hears us only on our stream to it. After a crash that would wait for its next turn to be dialled, up to a
-        # second: for so long our answers to its questions ("would you follow me?") would be lost.
+        # Replies travel on the outbound link, which may be backing off for up to a second after the peer's crash.
+        # Redial now so that replies, such as those to pre-votes, are not dropped.
         self.links[node].hurry()
         return stream
 
@@ -194,35 +196,42 @@ class PeerLinks:
             self.on_newer_epoch()
 
     def forget(self, stream: "PeerStream") -> None:
-        """A peer's stream has ended."""
+        """Unregister a closed inbound connection."""
         if self.streams.get(stream.node) is stream:
             del self.streams[stream.node]
             self._bytes_of_past_streams[stream.node] += stream.connection.bytes_in
 
     def bytes_received(self, node: NodeId) -> int:
-        """Bytes that came from this peer on streams that it dialled."""
+        """Return the total bytes received from a peer on inbound connections."""
         stream = self.streams.get(node)
         return self._bytes_of_past_streams[node] + (stream.connection.bytes_in if stream else 0)
 
     @property
     def is_in_other_epoch(self) -> bool:
-        """A peer has not heard of the same members as this node."""
+        """Whether a peer rejected this node because their epochs or forced recovery IDs differ."""
         return any(link.reason in ("epoch", "rescue") for link in self.links.values())
 
     def rival(self, *, began_empty: bool) -> str:
-        """Why clients belong to other nodes, as long as one of these runs; empty: they do not. `began_empty`: this
-        cluster was not restored from a backup, so its nodes may only have lost their disks."""
+        """Describe a running cluster that should serve clients instead of this one, or return an empty string.
+
+        Args:
+            bootstrapped_empty: Whether this cluster was bootstrapped without a backup. If so, its nodes may be members
+                of an older cluster that lost their disks.
+        """
         for node, link in self.links.items():
             if link.reason == "rescue":
                 return f"node {node} says: {link.rejection}"
         if not began_empty or self.local.epoch:
             return ""
         if self.is_in_other_epoch or 2 * sum(link.is_up for link in self.links.values()) < len(self.links):
-            return ""  # this node has only missed a change
+            return ""  # This node has only missed a membership change.
         return self._word_on_stranger()
 
     def obstacle(self) -> str:
-        """Why empty nodes may not begin a cluster now; empty: they may. Their file may be old, and lack members."""
+        """Return the reason a new cluster cannot bootstrap yet, or an empty string.
+
+        A stale configuration may omit members of an existing cluster, so the node first waits for them to dial.
+        """
         return self._word_on_stranger() or (LISTENING if self.connections.clock.seconds() < self._listened_s else "")
 
     def _word_on_stranger(self) -> str:
@@ -236,13 +245,13 @@ class PeerLinks:
         )
 
     def rejections(self) -> list[str]:
-        """Sentences for people: which peers reject us, or are rejected by us, and why."""
+        """Return a description of each current handshake rejection, outbound ones first."""
         out = [f"no link to node {node}: {link.rejection}" for node, link in self.links.items() if link.rejection]
         return out + [f"node {node} is rejected: {text}" for node, text in sorted(self._refusals.items())]
 
     def _reject(self, connection: FrameConnection, node: NodeId, rejected: Rejected) -> None:
         connection.finish(self._encode(rejected))
-        if node not in self.links:  # whoever it is: only members are remembered
+        if node not in self.links:  # Track only members, to bound memory.
             self.connections.count("peer", rejected.reason, f"{connection.address}: {rejected.text}")
             return
         key = ("peer", rejected.reason)
@@ -255,7 +264,7 @@ class PeerLinks:
 
 
 class PeerStream:
-    """The role of a connection on which a peer sends us messages."""
+    """Frame handler for an inbound peer connection."""
 
     def __init__(self, links: PeerLinks, connection: FrameConnection, node: NodeId) -> None:
         self.connection = connection
@@ -263,17 +272,17 @@ class PeerStream:
         self._links = links
 
     def on_made(self) -> None:
-        """The connection was made before it had this role."""
+        """Do nothing, because this handler is installed on an established connection."""
 
     def on_frames(self, frames: Iterator[bytes]) -> None:
-        """Take messages."""
+        """Decode, validate and deliver messages."""
         links, node = self._links, self.node
         decode, receive, have_sender = links.decode, links.receive, links.have_sender
         received = links.received[node]
         for payload in frames:
             try:
                 message = decode(payload)
-            except Exception as error:  # whatever a decoder may find to raise: it is the stream's fault, not ours
+            except Exception as error:  # Any decoding error is a protocol error.
                 self._fail(f"node {node} sent a frame that is no message: {error}")
                 return
             kind = type(message)
@@ -286,14 +295,14 @@ class PeerStream:
             receive(node, message)
 
     def on_bad_stream(self, text: str) -> None:
-        """The stream is broken."""
+        """Close the connection after malformed input."""
         self._fail(f"node {self.node} sent {text}")
 
     def on_blocked(self, is_blocked: bool) -> None:
-        """We send nothing here but the greeting."""
+        """Ignore backpressure, because only the handshake reply is sent on this connection."""
 
     def on_lost(self) -> None:
-        """The peer will dial again. That it is gone, our own stream to it tells."""
+        """Unregister the stream. Peer failures are reported by the outbound link."""
         self._links.forget(self)
 
     def _fail(self, text: str) -> None:

@@ -1,4 +1,4 @@
-"""What an operator may order a running node to do: POST /admin/…"""
+"""Handlers for the admin API, `POST /admin/<action>`."""
 
 import random
 import re
@@ -54,23 +54,28 @@ from paxos_twisted.transport.interfaces import Clock
 log = Logger()
 
 DECIDED_S: Final = 1.5
-"""A change that is not decided by then may be lost: whoever has ordered it is told so before he stops to listen."""
+"""Maximum time to wait for a user change to be decided. It is shorter than the admin client's timeout."""
 
 NOT_DONE: Final = {
     "unknown": "there is no user {name}",
     "operator": "the operator may do everything, whatever others say",
     "full": "there are as many users as there may be",
 }
-"""Why a change was not made."""
+"""Error message templates, by the outcome of a rejected user change."""
 
 
 class Orders:
-    """The admin actions of a node.
+    """The admin actions of a node. Each handler takes the JSON request body as `params`.
 
     Args:
-        parts: the node's parts, or None while it is not running.
-        learned: see `Guard`.
-        epochs: knows of learners, and when the members change.
+        config: The cluster configuration.
+        clock: The clock for timeouts and streaming.
+        inputs: The fail-stop guard through which the driver is called.
+        get_components: Returns the node's components, or None during log recovery.
+        event_log: The source of events for traces.
+        audit_log: The log in which requests are recorded.
+        learner_users: Returns the user table that the node has replicated as a learner.
+        reconfiguration: The service that prepares membership changes.
     """
 
     def __init__(
@@ -94,23 +99,27 @@ class Orders:
         self.guard = Guard(parts, audit, learned)
 
     def actions(self) -> dict[str, Action]:
-        """By the name in the path."""
+        """Return the handlers, keyed by their path under `/admin/`."""
         return {name: getattr(self, name) for name in RIGHTS}
 
     def snapshot(self, order: dict[str, Any]) -> dict[str, Any]:
-        """Take a snapshot now. It is durable when /status shows a slot at or above the one answered here."""
+        """Start a snapshot. It is durable once `/status` reports a snapshot at or after the returned slot."""
         driver = self._running(order).driver
         self._inputs.call(driver.snapshots.take_soon)
         return {"slot": driver.state.applied}
 
     def backup(self, order: dict[str, Any]) -> "Deferred[Reply]":
-        """The state of the cluster, as a stream (see `paxos_twisted.storage.backup`). It has everything that was
-        answered before (with EPaxos: a second before), unless {"stale": true} is content with what this node has, also
-        without a majority. With {"whole": true} another node can go on with it. For {"learner": an id} the log behind
-        it is kept.
+        """Stream a backup of the replicated state (see `paxos_twisted.storage.backup`).
+
+        By default, the backup contains every write acknowledged before the request. With EPaxos it can lag by a second.
+
+        Args:
+            params: Optional settings. `stale` accepts the local state, even without a quorum. `whole` includes the
+                engine state that another member needs to resume. `learner` is the ID of a node for which to retain the
+                subsequent log.
 
         Raises:
-            Refusal: this node cannot tell whether it has everything.
+            AdminRequestError: The node has no state, or cannot confirm that its state is current.
         """
         is_stale, is_whole = order.pop("stale", False) is True, order.pop("whole", False) is True
         learner = _learner_of(order)
@@ -127,7 +136,7 @@ class Orders:
             raise Refusal(f"node {driver.node} is no member yet, so it has nothing to give")
         if not (is_stale or driver.is_ordered) and driver.lack:
             raise Refusal(f"{driver.lack}; so this node cannot tell whether it has everything")
-        if is_stale or not driver.is_ordered:  # without a leader, a node knows only that it is not far behind
+        if is_stale or not driver.is_ordered:  # A leaderless engine can only confirm that it is not far behind.
             self._inputs.call(take)
         else:
             moment = _Moment()
@@ -156,12 +165,15 @@ class Orders:
         return Reply(200, "application/octet-stream", Stream(self._clock, pieces))
 
     def archive(self, order: dict[str, Any]) -> Reply:
-        """What was applied behind a slot: {"log": as the backup says, "slot": …}. See `paxos_twisted.storage.archive`.
-        For {"learner": an id} the rest is kept.
+        """Return the next segment of the applied log (see `paxos_twisted.storage.archive`).
+
+        Args:
+            params: `log` is the log name from the backup header, and `slot` is the last slot that the caller has. The
+                optional `learner` is the ID of a node for which to retain the remaining log.
 
         Raises:
-            Refusal: this node does not have it any more (410), or is not ready.
-            ValueError: the order is not complete.
+            AdminRequestError: The entries have been compacted (410), or the node is not ready.
+            ValueError: A parameter is missing or invalid.
         """
         log_name, slot = order.pop("log", None), order.pop("slot", None)
         if not isinstance(log_name, str) or type(slot) is not int:
@@ -170,7 +182,8 @@ class Orders:
         learner = _learner_of(order)
         driver = self._running(order).driver
         behind = driver.tail.behind(log_name, Slot(slot), learner)
-        if driver.lack and driver.state.seal is None and (behind is None or behind.is_all):  # others may have more
+        # Other nodes may have newer entries.
+        if driver.lack and driver.state.seal is None and (behind is None or behind.is_all):
             raise Refusal(f"node {driver.node} is not ready: {driver.lack}")
         if behind is None:
             raise Refusal(f"node {driver.node} does not know any more what came behind slot {slot}", GONE)
@@ -178,12 +191,17 @@ class Orders:
         return Reply(200, "application/octet-stream", seal_passage(passage))
 
     def prepare(self, order: dict[str, Any]) -> dict[str, Any]:
-        """Get ready for `members`, so that clients wait as little as possible: {"epoch", "members"} as there. It holds
-        for some seconds. It is to be repeated until all answer {"is_ready": true}.
+        """Prepare for a membership change, to minimize the pause that clients see.
+
+        Preparation expires after a few seconds. Callers repeat the request until every node returns `{"is_ready":
+        true}`.
+
+        Args:
+            params: `epoch` and `members`, as for the `members` action.
 
         Raises:
-            Refusal: this member is in another epoch.
-            ValueError: the order is not complete.
+            AdminRequestError: This member is in a different epoch.
+            ValueError: A parameter is missing or invalid.
         """
         epoch, seats = order.pop("epoch", None), _seats_of(order.pop("members", None))
         if type(epoch) is not int:
@@ -194,12 +212,15 @@ class Orders:
         return {"is_ready": self._epochs is None or self._epochs.prepare(parts, seats)}
 
     def members(self, order: dict[str, Any]) -> dict[str, Any]:
-        """Let the cluster go on with other members: {"epoch": the one that ends, "members": [as in /status], "format":
-        theirs}.
+        """Propose a reconfiguration.
+
+        Args:
+            params: `epoch` is the current epoch, `members` lists the new members as in `/status`, and `format` is the
+                format version of the new epoch.
 
         Raises:
-            Refusal: this node does not lead, or the members have changed meanwhile.
-            ValueError: the order is not complete.
+            AdminRequestError: The node cannot propose, the epoch is stale, or the format is unsupported.
+            ValueError: The member list is invalid.
         """
         epoch = order.pop("epoch", None)
         seats = _seats_of(order.pop("members", None))
@@ -217,15 +238,16 @@ class Orders:
         for seat in seats:
             if driver.state.users.called(f"node-{seat.node}") and seat.node not in driver.addresses:
                 raise ValueError(f"node {seat.node} was logged out, and its old key would fit again; take another id")
-        hold = partial(hold_clients, parts, self._inputs)  # behind the seal they would be void
+        # Commands ordered after the reconfiguration would be discarded.
+        hold = partial(hold_clients, parts, self._inputs)
         self._inputs.call(driver.seal, seats, format_no, hold)
         return {"epoch": epoch + 1}
 
     def handover(self, order: dict[str, Any]) -> dict[str, Any]:
-        """Give up leadership, so that another node takes it.
+        """Resign leadership so that another node takes over.
 
         Raises:
-            Refusal: this node does not lead.
+            AdminRequestError: This node is not the leader.
         """
         driver = self._running(order).driver
         if driver.leader != driver.node:
@@ -235,10 +257,10 @@ class Orders:
         return {"resigned": driver.node}
 
     def fault(self, order: dict[str, Any]) -> dict[str, Any]:
-        """Put the message-fault layer in, or take it out (no rules).
+        """Replace the message fault rules. An empty list disables fault injection.
 
         Raises:
-            FaultError: the rules make no sense.
+            FaultError: The rules are invalid.
         """
         parts = self._running({})
         if not parts.driver.participation.standing.founders:
@@ -252,29 +274,28 @@ class Orders:
         return {"rules": texts, "seed": seed}
 
     def watch(self, order: dict[str, Any]) -> Story:
-        """Tell what this node says, decides and goes through: what is new since the answer before, of which `watch` and
-        `told` come back. `paxosctl watch` asks for it again and again."""
+        """Return the trace lines after the stream ID and cursor from the previous response, for `paxosctl watch`."""
         watch, after = order.get("watch", ""), order.get("told", 0)
         if not isinstance(watch, str) or type(after) is not int or after < 0:
             raise ValueError("this order takes watch and told, as the answer before had them")
         parts = self._running({})
-        if self._watch is not None and self._watch.parts is not parts:  # the members have changed
+        if self._watch is not None and self._watch.parts is not parts:  # The epoch has changed.
             self._watch.stop()
         if self._watch is None or self._watch.is_over:
             self._watch = Watch(parts, self._happenings, self._clock)
         return self._watch.take(watch, after)
 
     def audit(self, order: dict[str, Any]) -> dict[str, Any]:
-        """Who has given which order to this node."""
+        """Return the entries of this node's audit log."""
         self._running(order)
         return {"orders": [*self.guard.audit.done, *self.guard.audit.refused]}
 
     def users(self, order: dict[str, Any]) -> "dict[str, Any] | Deferred[dict[str, Any]]":
-        """Who may do what; or {"kind", "name", "rights"}: change that, see `UserChange`.
+        """List the users if `params` is empty, and otherwise propose the `UserChange` that it describes.
 
         Raises:
-            Refusal: this node takes no commands, or the cluster does not know users.
-            ValueError: the change makes no sense.
+            AdminRequestError: The node cannot propose, or the cluster format does not support users.
+            ValueError: The change is invalid.
         """
         parts = self._running({})
         change = _change_of(order, parts.date, parts.links.local.members) if order else None
@@ -335,7 +356,7 @@ def _learner_of(order: dict[str, Any]) -> NodeId:
 
 
 def _seats_of(said: object) -> tuple[Seat, ...]:
-    """Once they are decided, every node must be able to start with them."""
+    """Validate a member list. An invalid list that was decided would prevent every node from starting."""
     try:
         members = msgspec.convert(said, list[MemberStatus])
         for one in members:
@@ -349,7 +370,7 @@ def _seats_of(said: object) -> tuple[Seat, ...]:
 
 
 class _Wish(msgspec.Struct, forbid_unknown_fields=True):
-    """What an operator says of a `UserChange`."""
+    """The request body from which a `UserChange` is built."""
 
     kind: Literal["set", "remove", "log-out", "password", "token", "limit"]
     name: str
@@ -361,7 +382,7 @@ class _Wish(msgspec.Struct, forbid_unknown_fields=True):
     bytes_max: Annotated[int, Meta(ge=0, lt=1 << 53)] = 0
     issued_ms: Annotated[tuple[Annotated[int, Meta(ge=0, lt=1 << 53)], ...], Meta(max_length=DATES_MAX)] = ()
     caller_ms: Annotated[int, Meta(ge=0)] = 0
-    """The date at whoever orders it; 0: not told."""
+    """The caller's wall-clock time, or 0 if it was not provided."""
 
 
 def _change_of(order: dict[str, Any], date: AgreedTime, members: Sequence[NodeId]) -> UserChange:
@@ -380,7 +401,8 @@ def _change_of(order: dict[str, Any], date: AgreedTime, members: Sequence[NodeId
     if abs(now_ms - date()) > WRONG_CLOCK_MS:
         now_ms = date()
     fields = msgspec.structs.asdict(wish)
-    # Certificates are dated by the caller's clock. A date far ahead of it would take back all that he makes later.
+    # Certificates are dated by the caller's clock. A cutoff far ahead of it would revoke certificates that the caller
+    # issues later.
     if 0 < (caller_ms := fields.pop("caller_ms")) < now_ms - CALLER_BEHIND_MS:
         if wish.kind == "log-out":
             ahead_s = (now_ms - caller_ms) // 1000
@@ -390,7 +412,7 @@ def _change_of(order: dict[str, Any], date: AgreedTime, members: Sequence[NodeId
 
 
 class _Moment:
-    """Reads nothing, but knows when the state has everything that was answered before. [replica.reads.Asked]"""
+    """An empty `ReadBatch` that completes once the state includes all previously acknowledged writes."""
 
     reads = ()
     price = age_ms = 0
@@ -399,11 +421,9 @@ class _Moment:
         self.done: Deferred[None] = Deferred()
 
     def answer(self, results: Sequence[Any]) -> None:
-        """The state is there now."""
         self.done.callback(None)
 
     def turn_away(self, direction: Callable[[int, int], ClientReply]) -> None:
-        """Nobody can tell now."""
         why = direction(0, 0)
         text = why.text if isinstance(why, NoLeader) else "another node leads"
         self.done.errback(Refusal(f"{text}; so this node cannot tell whether it has everything"))

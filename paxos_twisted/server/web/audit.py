@@ -1,4 +1,4 @@
-"""The last orders that were given to a node. Those that were carried out are kept in a file, too."""
+"""Audit log of recent admin requests. Requests that may have taken effect are also persisted."""
 
 from collections import deque
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -12,7 +12,7 @@ from paxos_twisted.common.portability import sync_file
 from paxos_twisted.storage.directory import sync_directory
 
 FILE: Final = "orders.json"
-"""In the data directory."""
+"""Name of the audit file in the data directory."""
 
 KEPT_MAX: Final = 1000
 
@@ -20,32 +20,32 @@ log = Logger()
 
 
 class Given(msgspec.Struct, frozen=True):
-    """An order that was given."""
+    """One admin request and its outcome."""
 
     time_ms: int
-    """Since 1970."""
+    """Milliseconds since the Unix epoch."""
     user: str
-    """As the certificate or token names him; "anybody" where connections are in clear text."""
+    """The name from the certificate or token, or "anonymous" without TLS."""
     address: str
     order: str
     outcome: str
-    """"done"; "unknown": it was proposed, and no decision came in time; or why it was refused."""
+    """Either "done", "unknown" if the proposal timed out, or the reason for rejection."""
 
     @property
     def may_be_done(self) -> bool:
-        """It was not refused."""
+        """Whether the request has taken effect or may still do so."""
         return self.outcome in ("done", "unknown")
 
 
 class Audit:
-    """Reads the file when it is made, and writes it in a thread. No node ends or waits because of this file."""
+    """A bounded audit log that is saved in a background thread. I/O errors are logged and are never fatal."""
 
     def __init__(self, folder: Path) -> None:
         self.done: deque[Given] = deque(maxlen=KEPT_MAX)
         self.refused: deque[Given] = deque(maxlen=KEPT_MAX)
-        """Apart from the others: any user can make many of these."""
+        """Rejected requests, kept separately so that a flood of them cannot displace accepted ones."""
         self.saved: Future[None] | None = None
-        """Ends when the last order is on disk, or cannot be written."""
+        """The latest save, which completes when the entries are durable or the write has failed."""
         self._file = folder / FILE
         self._thread = ThreadPoolExecutor(1, "audit")
         try:
@@ -54,16 +54,17 @@ class Audit:
             pass
         except (OSError, ValueError, msgspec.DecodeError) as error:
             log.warn("earlier orders cannot be read from {file}: {error}", file=str(self._file), error=str(error))
-        self._to_save = tuple(self.done)  # for the thread: it never changes
+        self._to_save = tuple(self.done)  # An immutable copy for the writer thread.
 
     def add(self, given: Given) -> None:
-        """Another order."""
+        """Append an entry, and schedule a save if the request was accepted."""
         if not given.may_be_done:
             self.refused.append(given)
             return
         self.done.append(given)
         self._to_save = tuple(self.done)
-        if self.saved is None or self.saved.running() or self.saved.done():  # else it has not begun, and will see this
+        # A save that has not started will include this entry.
+        if self.saved is None or self.saved.running() or self.saved.done():
             self.saved = self._thread.submit(self._save)
 
     def _save(self) -> None:

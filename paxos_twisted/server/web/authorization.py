@@ -1,4 +1,4 @@
-"""Who may look at this node or give it an order, and who has given which."""
+"""Authorization and auditing of HTTP requests."""
 
 import time
 from collections.abc import Callable
@@ -17,7 +17,7 @@ from paxos_twisted.server.web.http import LOOK, Refusal
 from paxos_twisted.statemachine.users import Users
 
 RIGHTS: Final = {
-    "watch": "backup",  # it tells commands, with their data
+    "watch": "backup",  # Traces include command payloads.
     "audit": "observe",
     "prepare": "members",
     "members": "members",
@@ -28,50 +28,51 @@ RIGHTS: Final = {
     "snapshot": "backup",
     "handover": "stop",
 }
-"""What each order needs."""
+"""The permission that each admin action requires."""
 
 SHOWS: Final = ("watch", "audit", "archive")
-"""Orders that change nothing and are given again and again: they are not written down."""
+"""Read-only actions that are polled frequently, and are therefore not audited."""
 
 TELLS_DATA: Final = ("watch", "backup", "archive")
-"""Orders whose answers hold data of the application."""
+"""Actions whose responses contain application data."""
 
 LAST_WORDS_MS: Final = 60_000
-"""So long a removed node tells archives how its epoch has ended: the new members may not know it."""
+"""Time for which a removed node serves the end of its log to archivers, since new members may lack it."""
 
 UNTOLD: Final = ("key", "issued_ms", "caller_ms")
-"""Parts of orders that are not written down: one proves who somebody is, the others tell people nothing."""
+"""Parameters to omit from the audit log, because they are secret or uninformative."""
 
 WORDS_MAX: Final = 300
-"""So many characters of an order are kept. The log has all of one that may have been carried out."""
+"""Maximum length of text in an audit entry. The node's log has the full text of accepted requests."""
 
 log = Logger()
 
 
 class Guard:
-    """Looks at every order. The last ones are kept in `audit`, and all that were carried out are in the node's log.
+    """Permission checker and auditor for HTTP requests.
 
     Args:
-        parts: the node's parts; None while it is not running.
-        learned: the users of whom it has heard as a learner.
+        get_components: Returns the node's components, or None during log recovery.
+        audit_log: The log in which admin requests are recorded.
+        learner_users: Returns the user table that the node has replicated as a learner.
     """
 
     def __init__(self, parts: Callable[[], Parts | None], audit: Audit, learned: Callable[[], Users]) -> None:
         self.audit = audit
         self._parts = parts
         self._learned = learned
-        self._prepared: object = None  # the last such order: it is repeated many times
+        self._prepared: object = None  # Used to deduplicate polled `prepare` requests.
 
     def check(self, who: Who | None, token: str, order: str) -> None:
-        """Whether somebody may give this order, or LOOK.
+        """Check that the caller may perform an admin action or `READ_ACTION`.
 
         Raises:
-            Stranger: the cluster does not know him.
-            Refusal: he may not, or this node cannot tell yet.
+            AuthenticationError: The credentials are invalid.
+            AdminRequestError: The caller lacks permission, or this node cannot verify it.
         """
         parts, right = self._parts(), "observe" if order == LOOK else RIGHTS[order]
         is_scrape = order == LOOK and who is not None and who.name == PROMETHEUS
-        if parts is None:  # no order is carried out now, and pages tell only that the node starts
+        if parts is None:  # During recovery, actions fail and endpoints reveal only that the node is starting.
             if who is None or who.kind == NODE or who.name == OPERATOR or is_scrape:
                 return
             raise Refusal("the node reads its log, and knows no users yet", 503)
@@ -90,14 +91,15 @@ class Guard:
             raise Refusal(f"node {parts.driver.node} is no member any more, so it gives no data; ask a member")
 
     def note(self, who: Who | None, token: str, address: str, order: str, about: dict[str, Any], outcome: str) -> None:
-        """Write an order down."""
+        """Record an admin request in the audit log and the node's log."""
         if order in SHOWS or (order == "users" and not about):
             return
         if order == "prepare":
             before, self._prepared = self._prepared, (who, address, about, outcome)
             if before == self._prepared:
                 return
-        first = sorted(about, key=lambda name: name not in ("kind", "name"))  # nothing long pushes them out
+        # Put these first so that they survive truncation.
+        first = sorted(about, key=lambda name: name not in ("kind", "name"))
         shown = {name: about[name] for name in first if about[name] and name not in UNTOLD}
         words = " ".join((order, *(f"{name}={msgspec.json.encode(shown[name]).decode()}" for name in shown)))
         name = token.partition(":")[0] if who is GUEST and token else str(who or "anybody").removeprefix("user ")
@@ -110,9 +112,14 @@ class Guard:
 
 
 def _is_heir(driver: Driver, who: Who, order: str) -> bool:
-    """Whether a node that has left gives its data. It does not hear who is logged out, so a right is not enough."""
+    """Return whether a removed node may serve data to the caller.
+
+    A removed node does not learn of revocations, so a permission is not enough. It serves only the new members and, for
+    a short time, archivers.
+    """
     seats = driver.participation.standing.seats
-    has_seen_seal = driver.participation.identity not in [seat.identity for seat in seats]  # else these are old seats
+    # Otherwise the member list is stale.
+    has_seen_seal = driver.participation.identity not in [seat.identity for seat in seats]
     if has_seen_seal and who.kind == NODE and who.name in [str(seat.node) for seat in seats]:
         return True
     return order == "archive" and driver.tail.has_ended_since(time.monotonic_ns() // 1_000_000 - LAST_WORDS_MS)

@@ -1,9 +1,9 @@
-"""HTTP on each node: metrics, health, status, and the few orders that an operator may give.
+"""A node's HTTP server for metrics, health checks, status and admin requests.
 
-Everything is rendered on the reactor's thread from the objects given to `make_site`: no thread pool, no global reactor.
+All responses are rendered on the reactor thread, from the objects passed to `make_site`.
 """
 # mypy: disallow-untyped-calls=False
-# (twisted.web has few annotations, and its interfaces are zope's, which mypy does not know)
+# twisted.web is mostly unannotated, and mypy does not understand its Zope interfaces.
 
 import time
 from collections import Counter
@@ -37,22 +37,25 @@ from paxos_twisted.transport.interfaces import Clock, DelayedCall
 TEXT: Final = "text/plain; charset=utf-8"
 
 LOOK: Final = "look"
-"""In place of an order: to see a page."""
+"""The pseudo-action under which GET requests are authorized."""
 
 PUBLIC_PAGES: Final = (b"livez", b"readyz", b"healthz", b"health", b"version")
 """Endpoints that require neither TLS nor authentication."""
 
 PIECES_MAX: Final = 100
-"""Lines in the head of a request, and arguments in its first one. They are taken apart before we know who asks."""
+"""Maximum number of header lines, and of query arguments. Both are parsed before authentication."""
 
 BRACKETS_MAX: Final = 300
-"""In an order. A much deeper one could be read and carried out, and then be too deep to be written down."""
+"""Maximum number of opening brackets in a request body.
+
+A much more deeply nested request could be decoded and executed, but then fail to encode for the audit log.
+"""
 
 log = Logger()
 
 
 class Refusal(Exception):
-    """An admin action cannot be done now. The caller gets the text and the code (409 unless said otherwise)."""
+    """An admin request was rejected. The caller receives the message and the HTTP status `code`."""
 
     def __init__(self, text: str, code: int = 409) -> None:
         super().__init__(text)
@@ -60,44 +63,51 @@ class Refusal(Exception):
 
 
 class Undecided(Refusal):
-    """An order was proposed, and may still take effect."""
+    """A change was proposed but not decided in time. It may still take effect."""
 
 
 Action = Callable[[dict[str, Any]], Any]
-"""Does what POST /admin/<name> asks for, with the JSON object of the body ({} for an empty one). Returns what can be
-shown as JSON, a Reply, or a Deferred of one. ValueError: the body makes no sense (400). `Refusal`: not now."""
+"""Handler for `POST /admin/<name>`.
+
+It takes the JSON body (`{}` if empty) and returns a JSON-serializable value, an `HttpResponse`, or a Deferred of
+either. It raises `ValueError` for an invalid body (400) and `AdminRequestError` for other rejections.
+"""
 
 
 class Guard(Protocol):
-    """Looks at those who ask."""
+    """The HTTP server's interface for authorization and auditing."""
 
     def check(self, who: Who | None, token: str, order: str) -> None:
-        """Raises `Refusal` if somebody may not give this order, or LOOK; `Stranger` if nobody knows him. None: he need
-        not say who he is."""
+        """Check that the caller may perform `action`. The principal is None if TLS is disabled.
+
+        Raises:
+            AuthenticationError: The credentials are invalid.
+            AdminRequestError: The caller lacks permission.
+        """
         ...
 
     def note(self, who: Who | None, token: str, address: str, order: str, about: dict[str, Any], outcome: str) -> None:
-        """What has become of an order."""
+        """Record the outcome of an admin request."""
         ...
 
 
 class Reply(NamedTuple):
-    """What a page answers."""
+    """The status, content type, body and additional headers of a response."""
 
     code: int
     kind: str
     body: bytes | Stream
-    """A stream only behind a Deferred."""
+    """The body. A streaming body is allowed only in a response returned through a Deferred."""
     headers: tuple[tuple[str, str], ...] = ()
 
 
 def sentence(code: int, text: str, *headers: tuple[str, str]) -> Reply:
-    """One line of text."""
+    """Build a one-line plain text response, with control characters escaped."""
     return Reply(code, TEXT, visible(text).encode() + b"\n", headers)
 
 
 def as_json(value: Any, code: int = 200) -> Reply:
-    """JSON, indented for people who use curl. What is a reply already stays as it is."""
+    """Build an indented JSON response. An `HttpResponse` is returned unchanged."""
     if isinstance(value, Reply):
         return value
     body = msgspec.json.format(msgspec.json.encode(value, enc_hook=str), indent=2)
@@ -108,7 +118,7 @@ Answer = Callable[[Request], "Reply | Deferred[Reply]"]
 
 
 class Page(Resource):
-    """One path with one method (GET implies HEAD). `answer` returns a Reply or a Deferred of one."""
+    """A resource that serves one HTTP method with `handler`. GET implies HEAD."""
 
     isLeaf = True
 
@@ -118,7 +128,7 @@ class Page(Resource):
         self.answer = answer
 
     def render(self, request: Request) -> bytes | int:
-        """Called by Twisted for a request of this path."""
+        """Run the handler, converting unexpected errors into a 500 response."""
         try:
             reply = self._reply(request)
         except Exception:
@@ -142,7 +152,7 @@ class Page(Resource):
 
 
 class _Missing(Resource):
-    """Every path that does not exist."""
+    """A resource that returns 404 for every request."""
 
     isLeaf = True
 
@@ -151,7 +161,7 @@ class _Missing(Resource):
 
 
 class _Folder(Resource):
-    """Pages by name; everything else is missing."""
+    """A container resource that returns 404 for itself and for unknown children."""
 
     def getChild(self, path: bytes, request: Request) -> Resource:
         return _Missing()
@@ -161,7 +171,7 @@ class _Folder(Resource):
 
 
 class _LimitedRequest(Request):
-    """A request that reads no long body, and none in chunks: each could hold a single byte."""
+    """A request that rejects large bodies and chunked encoding, whose tiny chunks are expensive to parse."""
 
     _refused = False
 
@@ -185,11 +195,10 @@ class _LimitedRequest(Request):
 
 
 class _Visit(ProtocolWrapper):
-    """One connection: one request, and one answer. The request has to be complete, and then the answer to be read, each
-    within its time, however slowly the bytes trickle."""
+    """A single-request connection with absolute deadlines for sending the request and reading the response."""
 
     stage = 0
-    """0: its request is not complete. 1: its answer is not read. 2: it waits for its answer."""
+    """Eviction rank: 0 while receiving the request, 1 while sending the response, 2 while processing."""
     _timer: DelayedCall | None = None
 
     def connectionMade(self) -> None:
@@ -197,25 +206,26 @@ class _Visit(ProtocolWrapper):
         super().connectionMade()
 
     def dataReceived(self, data: bytes) -> None:
-        # Behind a line that twisted.web has refused it would stumble, and write a traceback into the log.
+        # More input after a rejected line would make twisted.web log a traceback.
         if self.disconnecting:
             return
-        if data.startswith(b"\0") and self.stage == 0:  # no HTTP, but the length of a greeting: see wire.frames
+        # A frame length prefix: a client or peer has dialed the wrong port.
+        if data.startswith(b"\0") and self.stage == 0:
             self.write(frame(msgspec.msgpack.encode(Rejected("port", self._door.not_here))))
             self.loseConnection()
             return
         try:
             super().dataReceived(data)
-        except Exception as error:  # pages catch theirs: this is a request over which twisted.web stumbles
+        except Exception as error:  # Endpoints catch their own errors, so this is a parser failure.
             self.turn_away("frame", f"has sent a request that cannot be read ({type(error).__name__})")
 
     def on_request(self) -> None:
-        """The request is complete."""
+        """Cancel the request deadline once the request is complete."""
         self.stage = 2
         self._end_within(None)
 
     def loseConnection(self) -> None:
-        """The answer is written: nothing else will be."""
+        """Close the connection once the response has been read, or abort it at the deadline."""
         if not self.disconnecting:
             self.stage = 1
             self._end_within(HTTP_ANSWER_S, "slow", "has not read its answer")
@@ -228,7 +238,7 @@ class _Visit(ProtocolWrapper):
         super().connectionLost(reason)
 
     def turn_away(self, reason: str, text: str) -> None:
-        """Close the connection at once."""
+        """Record a rejection and close the connection immediately."""
         self._end_within(None)
         door = self._door
         door.visits.pop(self, None)
@@ -262,11 +272,11 @@ class _Door(WrappingFactory):
     def __init__(self, site: Site, clock: Clock, count: Callable[[str, str], None], not_here: str) -> None:
         super().__init__(site)
         self.not_here = not_here
-        """What clients and nodes are told that have taken this for their port."""
+        """The error for clients and peers that send a binary handshake to the HTTP port."""
         self.clock = clock
         self.count = count
         self.visits: dict[_Visit, str] = {}
-        """And where they come from; the oldest first."""
+        """The remote host of each open connection, oldest first."""
 
     def buildProtocol(self, addr: IAddress | None) -> ProtocolWrapper | None:  # type: ignore[override]
         if len(self.visits) >= HTTP_CONNECTIONS_MAX:
@@ -280,7 +290,7 @@ class _Door(WrappingFactory):
 
 
 class _Channel(http.HTTPChannel):
-    """Answers one request: what else was sent with it is not even read."""
+    """An HTTP channel that serves one request and ignores pipelined ones."""
 
     _lines = 0
 
@@ -297,32 +307,37 @@ class _Channel(http.HTTPChannel):
 
 
 PAGE_SHARE: Final = 0.1
-"""Of a node's time that may go into one page, in the long run."""
+"""Maximum long-term fraction of the node's time spent rendering one endpoint."""
 
 PAGE_BURST_S: Final = 0.1
-"""Time that may go into it at once, when nobody has asked for long."""
+"""Maximum rendering budget that an idle endpoint can accumulate."""
 
 PAGE_TURN_S: Final = 0.001
-"""A long page is written for this time, and then the node serves its clients and peers …"""
+"""Time for which a large response is rendered before yielding to the reactor."""
 
 PAGE_PAUSE_S: Final = 0.002
-"""… for this time. A single turn would not do: a command takes several, and the thread of the disk needs Python too."""
+"""Pause between rendering slices.
+
+One reactor turn is not enough, because a command takes several turns and the storage thread needs the GIL.
+"""
 
 
 class Kept:
-    """A page that is made anew for whoever asks now and then, so that it tells what has just happened. If many ask for
-    it, they are shown the last one again, until the time that it has taken is a small share of all."""
+    """A response whose rendering time is limited by a token bucket.
+
+    Occasional requests always get a fresh response. Once the budget is exhausted, the previous response is reused.
+    """
 
     def __init__(self, clock: Clock, make: Callable[[], "Reply | Deferred[Reply]"]) -> None:
         self._clock = clock
         self._make = make
         self._reply: Reply | None = None
         self._spare_s = PAGE_BURST_S
-        """Time that may go into the page now."""
+        """The remaining rendering budget."""
         self._asked = clock.seconds()
 
     def __call__(self) -> "Reply | Deferred[Reply]":
-        """The page; a Deferred of it when something that takes no time of ours is still to come."""
+        """Return a fresh or cached response. Time spent waiting for a Deferred is not charged."""
         start = self._clock.seconds()
         self._spare_s = min(self._spare_s + PAGE_SHARE * (start - self._asked), PAGE_BURST_S)
         self._asked = start
@@ -336,11 +351,12 @@ class Kept:
 
 
 class KeptInParts(Kept):
-    """A page that takes too long for one turn. Those who ask while it is being made get the same one.
+    """A cached response that is rendered over several turns. Concurrent requests share one rendering.
 
     Args:
-        kind: its content type.
-        parts: makes its body, a short part at a time.
+        clock: The clock on which rendering is scheduled.
+        content_type: The response's content type.
+        generate_chunks: Returns an iterator over the body. Each step must be short.
     """
 
     def __init__(self, clock: Clock, kind: str, parts: Callable[[], Iterator[bytes]]) -> None:
@@ -379,17 +395,17 @@ class KeptInParts(Kept):
 
 
 class _Site(Site):
-    """No access log: a scrape every second would fill it."""
+    """A site without an access log, which frequent scrapes would flood."""
 
     noisy = False
     displayTracebacks = False
-    protocol = _Channel  # type: ignore[assignment]  # without HTTP/2, which has nothing to offer here
+    protocol = _Channel  # type: ignore[assignment]  # Disable HTTP/2 negotiation.
 
     def startFactory(self) -> None:
-        """Do not begin to format the time of log entries once a second."""
+        """Skip starting the timer that formats access log timestamps."""
 
     def log(self, request: http.Request) -> None:
-        """Nothing."""
+        """Discard the access log entry."""
 
 
 def make_site(
@@ -408,21 +424,23 @@ def make_site(
     is_open: bool = False,
     guard: Guard | None = None,
 ) -> WrappingFactory:
-    """Return the factory to listen with.
+    """Create the protocol factory for a node's HTTP port.
 
     Args:
-        registry: what /metrics shows.
-        ready: None when the node has recovered, knows a leader and is where a majority is; else why not.
-        status: what /status shows as JSON, or a Deferred of it.
-        admin: the action behind POST /admin/<name>.
-        title: heads the page of links.
-        address: where clients and peers connect.
-        events: what /events shows as JSON.
-        count: is told (reason, text) of connections that were closed: "full", "timeout", "slow".
-        pages: further ones, by name.
-        needs_tls: serve only PUBLIC_PAGES over plaintext connections.
-        is_open: all pages that only show something answer everybody nevertheless.
-        guard: decides who may give which order; None: everybody may give all.
+        reactor: The clock for timeouts and rendering budgets.
+        registry: The metrics to serve at `/metrics`.
+        not_ready_reason: Returns the reason the node is not ready, or None if it is.
+        status: Returns the JSON value for `/status`, or a Deferred of it.
+        admin: The handlers for `POST /admin/<name>`, by name.
+        title: The title of the index page.
+        address: The address for clients and peers, shown to those that dial the HTTP port by mistake.
+        events: Returns the JSON value for `/events`.
+        on_rejection: Called with (reason, detail) for each aborted connection. The reason is "full", "timeout", "slow"
+            or "frame".
+        extra_endpoints: Additional endpoints, by path.
+        require_tls: Whether to restrict plaintext connections to `PUBLIC_ENDPOINTS`.
+        anonymous_read: Whether to exempt all GET endpoints from TLS and authentication.
+        authorizer: The permission checker, or None to allow every request.
     """
     clock = cast(Clock, reactor)
     orders = {name: _Order(name, action, needs_tls, guard) for name, action in admin.items()}
@@ -448,7 +466,7 @@ def make_root(
     title: str,
     events: Callable[[], Any],
 ) -> Resource:
-    """The tree of pages, see `make_site`."""
+    """Build the resource tree. See `make_site` for the parameters."""
 
     def show_status() -> "Reply | Deferred[Reply]":
         result = status()
@@ -477,13 +495,13 @@ def _put(folder: Resource, name: bytes, page: Resource) -> None:
 
 
 def _asker(request: Request) -> tuple[Who | None, str]:
-    """Whom the certificate names (None: it came in clear text), and the token."""
+    """Return the certificate's principal (None without TLS) and the bearer token."""
     token = (request.getHeader(b"authorization") or b"").decode("latin-1").removeprefix("Bearer ")
     return getattr(request.channel.transport, "who", None), token
 
 
 def _guarded(guard: Guard | None, answer: Answer, request: Request) -> "Reply | Deferred[Reply]":
-    """A page behind the check of name and rights."""
+    """Call `handler` if the request uses TLS and the caller has read permission."""
     who, token = _asker(request)
     if who is None:
         return sentence(403, "this page needs TLS and the right 'observe'; try paxosctl status, or paxosctl live")
@@ -496,7 +514,7 @@ def _guarded(guard: Guard | None, answer: Answer, request: Request) -> "Reply | 
 
 
 class _Order:
-    """An admin action behind the check of name and rights."""
+    """HTTP handler that validates, authorizes, runs and audits one admin action."""
 
     def __init__(self, name: str, action: Action, needs_tls: bool, guard: Guard | None) -> None:
         self.name = name
@@ -505,11 +523,11 @@ class _Order:
         self.needs_tls = needs_tls
 
     def __call__(self, request: Request) -> "Reply | Deferred[Reply]":
-        """Answer one POST."""
         who, token = _asker(request)
         if self.needs_tls and who is None:
             return sentence(403, "admin calls need TLS and a certificate of this cluster: paxosctl has both")
-        if request.getHeader(b"content-type") != b"application/json":  # no page of others can make a browser send that
+        # Prevents CSRF: browsers cannot send this type cross-origin without a preflight.
+        if request.getHeader(b"content-type") != b"application/json":
             return sentence(415, "admin calls need the header Content-Type: application/json")
         assert request.content is not None
         body = request.content.read()
@@ -519,7 +537,7 @@ class _Order:
             order = msgspec.json.decode(body, type=dict[str, Any]) if body.strip() else {}
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             return sentence(400, f"the body is not a JSON object: {error}")
-        about = dict(order)  # actions take it to pieces
+        about = dict(order)  # Actions consume `params`.
 
         def note(outcome: str) -> None:
             if self.guard is not None:
@@ -529,7 +547,7 @@ class _Order:
             code = error.code if isinstance(error, Refusal) else 400
             if isinstance(error, Undecided):
                 note("unknown")
-            elif code < 409:  # else it may be given again, or to another node
+            elif code < 409:  # Retryable errors are not audited.
                 note(str(error))
             return sentence(code, str(error))
 
@@ -544,7 +562,7 @@ class _Order:
             if self.guard is not None:
                 self.guard.check(who, token, self.name)
             result = self.action(order)
-        except Stranger as error:  # not noted: he could write any name, and push all others out of the record
+        except Stranger as error:  # Not audited: an unauthenticated caller could forge names and flood the log.
             return sentence(403, str(error))
         except (ValueError, Refusal) as error:
             return refused(error)
@@ -564,13 +582,13 @@ def _not_found(request: Request) -> Reply:
 
 
 def _path(request: Request) -> str:
-    """The path as it may stand in a sentence: on one line, not too long."""
+    """Return the request path, truncated and escaped for use in an error message."""
     path = request.path.decode("latin-1")
     return visible(path[:100])
 
 
 def _filled(request: Request, reply: Reply) -> bytes:
-    """Set code and headers; returns the body."""
+    """Set the status and headers on `request`, and return the body."""
     _begin(request, reply)
     assert isinstance(reply.body, bytes)
     return reply.body

@@ -1,8 +1,8 @@
-"""The live page: GET /live shows the cluster as a film that goes on, and /reels is what it is made of.
+"""Endpoints for the live web UI and the recording segments that it displays.
 
-A node tells only what itself has noted. The page asks all nodes some times a second, as `paxosctl` does, and puts
-their reels together; so it goes on when the node dies from which it came. Each reel is made once, for all who look,
-and only if somebody does. For those who ask afterwards, there is a sample of each second of the last minute.
+Each node serves only its own recording. The UI polls all nodes several times per second and merges their segments, so
+it survives the failure of the node that served it. Segments are built on demand and shared by all viewers. Per-second
+samples of the last minute are kept for later inspection.
 """
 
 import time
@@ -23,45 +23,45 @@ from paxos_twisted.server.web.http import Page, Reply
 from paxos_twisted.transport.interfaces import Clock
 
 REEL_S: Final = 0.1
-"""A reel is at least so long, whoever asks."""
+"""Minimum duration of a segment, regardless of the polling rate."""
 
 REELS_BYTES_MAX: Final = 1024 * 1024
-"""Reels are kept for those who come later, or ask seldom: a minute of an idle node, some seconds of a busy one."""
+"""Size of the segment cache, which covers about a minute on an idle node and a few seconds on a busy one."""
 
 SAMPLES_KEPT: Final = 61
-"""One for each second, so a whole minute. A sample takes some 5 KB, and twenty times as much when leaders change."""
+"""Number of per-second samples to keep. Each takes about 5 KB, or 100 KB during a leader change."""
 
 MICROSECONDS_DIGITS_MAX: Final = 20
 
 
 class Live:
-    """The pages that show what happens now."""
+    """The live UI's endpoints and segment caches."""
 
     def __init__(self, config: Config, clock: Clock) -> None:
         self.tape: Tape | None = None
-        """None until the node takes part."""
+        """The flight recorder, or None during log recovery."""
         self.config = config
         self._clock = clock
-        self._reels: deque[tuple[int, bytes]] = deque()  # (end, JSON)
+        self._reels: deque[tuple[int, bytes]] = deque()  # (end time in microseconds, JSON)
         self._bytes = 0
         self._made = 0.0
-        self._samples: deque[bytes] = deque(maxlen=SAMPLES_KEPT)  # JSON
+        self._samples: deque[bytes] = deque(maxlen=SAMPLES_KEPT)  # Encoded as JSON.
         self._second = 0
 
     def on_tick(self) -> None:
-        """Keep a sample when a second of the date has ended: so all nodes do it together."""
+        """Take a sample at each wall-clock second boundary, so that all nodes sample the same intervals."""
         before, self._second = self._second, date_ns(time.monotonic_ns()) // 1_000_000_000
         if self.tape is not None and self._second != before:
-            if self._second < before:  # the clock was set back
+            if self._second < before:  # The clock stepped backward.
                 self._samples.clear()
             self._samples.append(msgspec.json.encode(self.tape.sample()))
 
     def pages(self) -> dict[str, Page]:
-        """By their names."""
+        """Return the endpoints, keyed by path."""
         return {"live": Page("GET", self.page), "reels": Page("GET", self.reels)}
 
     def page(self, request: Request) -> Reply:
-        """The page. It may run its script, and ask the nodes; nothing else."""
+        """Render the UI, with a content security policy that allows connections only to the cluster's nodes."""
         shared = self.config.shared
         nodes = {node.id: f"http://{node.http}" if node.http else "" for node in self.config.nodes}
         film = Film(shared.cluster, shared.engine, shared.application, self.config.members, 0)
@@ -74,8 +74,11 @@ class Live:
         )
 
     def reels(self, request: Request) -> Reply:
-        """The reels that ended after ?after=…, in microseconds since 1970. Who asks for the first time gets all events,
-        too. With ?minute=1: the samples instead. Only pages of this cluster may read them."""
+        """Return the segments that ended after `?after=`, in microseconds since the Unix epoch.
+
+        Without `after`, the response includes all retained events. With `?minute=1`, it contains the samples instead.
+        Cross-origin access is limited to the cluster's nodes.
+        """
         if self.tape is not None and b"minute" in (request.args or {}):
             newest = self.tape.sample(goes_on=True)
             return self._reply(request, newest.end, [*self._samples, msgspec.json.encode(newest)], has_story=True)
@@ -86,13 +89,13 @@ class Live:
             self._made = now
             self._add(self.tape.reel())
         now_us = date_ns(time.monotonic_ns()) // 1000
-        if after > now_us:  # the clock was set back
+        if after > now_us:  # The clock stepped backward.
             after = self._reels[-1][0] - 1 if self._reels else 0
         told_us = now_us if self.tape is None else self._reels[-1][0]
         return self._reply(request, told_us, [reel for end, reel in self._reels if end > after], has_story=not after)
 
     def _reply(self, request: Request, told_us: int, told: list[bytes], *, has_story: bool) -> Reply:
-        """See `Reels`."""
+        """Build the JSON form of `RecordingUpdate` from segments that are already encoded."""
         now_us, reels = date_ns(time.monotonic_ns()) // 1000, b",".join(told)
         story = msgspec.json.encode(self.tape.story() if has_story and self.tape is not None else [])
         trouble = msgspec.json.encode("" if self.tape is None else trouble_of(self.tape.faults()))
@@ -100,7 +103,8 @@ class Live:
         return Reply(200, "application/json", body, self._sharing(request))
 
     def _add(self, reel: Reel) -> None:
-        if self._reels and reel.end < self._reels[-1][0]:  # the clock was set back: they would be told again and again
+        # After a backward clock step, old segments would be resent on every poll.
+        if self._reels and reel.end < self._reels[-1][0]:
             self._reels.clear()
             self._bytes = 0
         text = msgspec.json.encode(reel)
@@ -120,5 +124,5 @@ class Live:
 
 
 def _source(address: Address) -> str:
-    """An address in a Content-Security-Policy, which cannot name hosts with an underscore, or IPv6 addresses."""
+    """Format a Content-Security-Policy source. CSP cannot express underscores or IPv6, so those use a wildcard."""
     return f"http://*:{address.port}" if "_" in address.host or ":" in address.host else f"http://{address}"

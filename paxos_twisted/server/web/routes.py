@@ -1,4 +1,4 @@
-"""What a node answers over HTTP: its pages, and the orders of operators."""
+"""Wiring of a node's HTTP endpoints, and the service that listens for them."""
 # mypy: disallow-untyped-calls=False
 
 from collections.abc import Callable
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 def site_of(node: "NodeService") -> Any:
-    """All pages of a node."""
+    """Create the HTTP factory with all of a node's endpoints."""
     config, happenings = node.config, node.events.happenings
     orders = Orders(
         config,
@@ -51,7 +51,7 @@ def site_of(node: "NodeService") -> Any:
 
 
 class HttpService(Service):
-    """Listens for HTTP."""
+    """Service that owns the HTTP listening port."""
 
     name = "http"
 
@@ -63,7 +63,7 @@ class HttpService(Service):
         self._on_failure = on_failure
 
     def startService(self) -> None:
-        """Listen."""
+        """Start listening, or report a bind error to `on_failure`."""
         super().startService()
         try:
             self.port = self._sockets.listen(self._where, self._site, 512)

@@ -1,4 +1,4 @@
-"""What a node says of itself: /status, /readyz, and the gauges of /metrics."""
+"""Collection of node state for `/status`, `/readyz`, `/members` and `/metrics`."""
 
 import os
 from typing import TYPE_CHECKING, Any
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 def not_ready(parts: Parts | None) -> str | None:
-    """Why the node does not serve, or None."""
+    """Return the reason the node cannot serve requests, or None if it is ready."""
     if parts is None:
         return "the node reads its log"
     driver, links = parts.driver, parts.links
@@ -49,7 +49,7 @@ def not_ready(parts: Parts | None) -> str | None:
 
 
 def _troubles(links: PeerLinks) -> str:
-    """Why there are no links to peers, in brackets. That nobody listens there yet is no news."""
+    """Format link errors as a parenthesized suffix. Refused connections are omitted as normal during startup."""
     reasons = {peer: link.rejection or link.trouble for peer, link in links.links.items()}
     troubles = {peer: reason for peer, reason in reasons.items() if reason not in ("", REFUSED)}
     told = [f"node {peer}: {trouble}" for peer, trouble in troubles.items()]
@@ -57,7 +57,7 @@ def _troubles(links: PeerLinks) -> str:
 
 
 def status(node: "NodeService") -> Any:
-    """The JSON of /status, or a Deferred of it."""
+    """Return the JSON value for `/status`, or a Deferred of it."""
     parts = node.parts
     if parts is None:
         return {"cluster": node.config.shared.cluster, "node": node.node, "pid": os.getpid(), "ready": False}
@@ -65,7 +65,7 @@ def status(node: "NodeService") -> Any:
 
 
 def _status(state_hash: StateHash, node: "NodeService", parts: Parts) -> dict[str, Any]:
-    """What driver and engine say of themselves, and what only the shell knows."""
+    """Combine the driver's status with process, network and storage details."""
     config, store = node.config, node.store
     driver, links, clients = parts.driver, parts.links, parts.clients
     found = driver.status()
@@ -122,7 +122,7 @@ def _status(state_hash: StateHash, node: "NodeService", parts: Parts) -> dict[st
 
 
 def members_page(parts: Parts | None) -> Reply:
-    """/members: those that the cluster has decided on. Only a node that serves tells: others may have missed that."""
+    """Render the decided membership, or 503 if the node is not ready and may have missed a change."""
     why_not = not_ready(parts)
     if parts is None or why_not is not None:
         return sentence(503, f"not ready: {why_not}")
@@ -132,7 +132,7 @@ def members_page(parts: Parts | None) -> Reply:
 
 def _members(config: Config, driver: Driver) -> list[MemberStatus]:
     standing = driver.participation.standing
-    if standing.seats:  # this node may be none of them any more. Who has missed the seal needs their order
+    if standing.seats:  # Preserve the decided order, which nodes that missed the reconfiguration need.
         return _as_members(standing.seats)
     identities = dict(standing.founders)
     return [
@@ -146,7 +146,7 @@ def _as_members(seats: tuple[Seat, ...]) -> list[MemberStatus]:
 
 
 def refresh(node: "NodeService") -> None:
-    """Set the gauges and counters that are cheaper to ask for than to keep. Called before each scrape."""
+    """Update the metrics that are polled instead of maintained incrementally. This runs before each scrape."""
     node.metrics.log_lines_dropped = dropped_lines()
     if node.identity is not None:
         node.metrics.certificate_end = node.identity.papers.ends_s
@@ -188,7 +188,7 @@ def _refresh_parts(metrics: Metrics, parts: Parts) -> None:
 
 
 def _refresh_disk(metrics: Metrics, store: SqliteStore) -> None:
-    """The store counts in its own thread."""
+    """Copy the statistics that the store maintains in its own thread."""
     stored = store.metrics
     metrics.wal_size = stored.size_bytes + stored.wal_bytes
     metrics.disk_free = stored.free_bytes

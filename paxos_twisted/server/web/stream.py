@@ -1,4 +1,4 @@
-"""An HTTP answer that is made while it is read: as fast as the reader is, and never held as a whole."""
+"""HTTP response bodies that are generated at the client's pace and never buffered in full."""
 # mypy: disallow-untyped-calls=False
 
 from collections.abc import Callable, Iterator
@@ -9,12 +9,11 @@ from twisted.web.server import Request
 from paxos_twisted.transport.interfaces import Clock, DelayedCall
 
 PATIENCE_S: Final = 30.0
-"""A reader that takes nothing for so long has gone."""
+"""Time after which a client that has stopped reading is disconnected."""
 
 
 class Stream:
-    """Writes pieces to a request, one in a turn of the reactor, and nothing while the connection is full.
-    [IPushProducer]"""
+    """An `IPushProducer` that writes one chunk per reactor turn."""
 
     def __init__(self, clock: Clock, pieces: Iterator[bytes]) -> None:
         self._clock = clock
@@ -23,21 +22,21 @@ class Stream:
         self._next: DelayedCall | None = None
 
     def start(self, request: Request) -> None:
-        """Begin. Code and headers are set."""
+        """Start writing to a request whose status and headers are already set."""
         self._request = request
         request.registerProducer(self, True)
         self.resumeProducing()
 
     def resumeProducing(self) -> None:
-        """There is room."""
+        """Schedule the next chunk."""
         self._call(0.0, self._write)
 
     def pauseProducing(self) -> None:
-        """There is none."""
+        """Stop writing and start the stall timeout."""
         self._call(PATIENCE_S, self._give_up)
 
     def stopProducing(self) -> None:
-        """The reader has gone."""
+        """Discard the remaining chunks after the client disconnects."""
         self._cancel()
         self._pieces = iter(())
 
@@ -46,7 +45,7 @@ class Stream:
         try:
             piece = next(self._pieces, None)
         except Exception:
-            self._give_up()  # the reader sees that the end is missing
+            self._give_up()  # The client detects the truncated response.
             raise
         if piece is None:
             self._request.unregisterProducer()

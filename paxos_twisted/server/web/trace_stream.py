@@ -1,6 +1,7 @@
-"""Lets people watch a node: POST /admin/watch. It tells its story from the first question on, until nobody asks.
+"""On-demand message tracing for `POST /admin/watch`.
 
-While nobody watches, this costs a node nothing: it looks three times whether somebody is there, as it does anyway.
+Tracing starts with the first request and stops when polling ends. It uses existing hooks, so it adds no overhead while
+inactive.
 """
 
 import secrets
@@ -21,16 +22,16 @@ from paxos_twisted.server.assemble import Parts
 from paxos_twisted.transport.interfaces import Clock, DelayedCall
 
 LINES_KEPT: Final = 1000
-"""Between two questions, which come some times a second. The oldest go first: nobody reads faster."""
+"""Maximum number of lines to buffer between polls. The oldest are dropped first."""
 
 SILENCE_S: Final = 30.0
-"""Who has not asked for so long watches no more."""
+"""Time without a poll after which tracing stops."""
 
 log = Logger()
 
 
 class Watch:
-    """The story of one node, for all who watch it now. Made by the first of them."""
+    """A node's active message trace, shared by all watchers."""
 
     def __init__(self, parts: Parts, happenings: Happenings, clock: Clock) -> None:
         self.is_over = False
@@ -48,11 +49,11 @@ class Watch:
         self._on_send = partial(self._tell, narrator.sent)
         parts.links.on_send.append(self._on_send)
         happenings.listener = partial(self._tell, narrator.happened)
-        if driver.is_ordered:  # else there is no order that all share; Commits say what is decided
+        if driver.is_ordered:  # Without a total order, Commit messages show the decisions.
             driver.on_applied = self._on_applied
 
     def take(self, watch: str, after: int) -> Story:
-        """The lines behind number `after` of the story `watch`; of another story all."""
+        """Return the lines after `cursor`, or all buffered lines if `stream_id` belongs to another stream."""
         if self._end is not None and self._end.active():
             self._end.cancel()
         self._end = self._clock.callLater(SILENCE_S, self.stop)
@@ -76,7 +77,7 @@ class Watch:
         self._tell(self._applied_too, slot, commands)
 
     def _tell(self, narrate: Callable[..., None], *about: Any) -> None:
-        """A mistake in the telling ends it, and not the node."""
+        """Call a formatter method. An exception stops the trace instead of the node."""
         try:
             narrate(*about)
         except Exception:
@@ -84,7 +85,7 @@ class Watch:
             self.stop()
 
     def stop(self) -> None:
-        """Tell nothing more."""
+        """Stop tracing and remove the hooks."""
         if self.is_over:
             return
         self.is_over = True

@@ -1,4 +1,4 @@
-"""etcd's bytes: HTTP/2 frames, HPACK, gRPC's prefix and a PutRequest, byte by byte."""
+"""Byte-level tests for the HTTP/2, HPACK and gRPC encoding of the etcd client."""
 
 import pytest
 
@@ -33,7 +33,7 @@ PUT_RESPONSE = b"\0\0\0\0\2\x0a\0"
 
 
 def answer(stream: int) -> bytes:
-    """Headers, message, trailers; the header blocks are not looked at."""
+    """Encode a successful response: headers, message and trailers."""
     return b"".join(
         (
             frame(HEADERS, END_HEADERS, stream, b"\x88"),
@@ -58,7 +58,7 @@ def answer(stream: int) -> bytes:
             + b"/etcdserverpb.KV/Put".hex()
             + "41 03 683a31 5f 10"
             + b"application/grpc".hex()
-            # te: trailers has no entry in the static table
+            # "te: trailers" is not in the static table.
             + "40 02 7465 08"
             + b"trailers".hex(),
             id="the first headers: POST, http, and four fields to remember",

@@ -1,4 +1,4 @@
-"""ZooKeeper's bytes, as its protocol has them."""
+"""Byte-level tests for the ZooKeeper client."""
 
 import struct
 
@@ -22,7 +22,7 @@ NO_WRITES = ragged([b""])
 
 
 def reply(xid: int, error: int = 0, body: bytes = STAT) -> bytes:
-    """A packet of the server: length, xid, zxid, error, record."""
+    """Encode a server reply: length, xid, zxid, error code and record."""
     rest = struct.pack(">iqi", xid, 5, error) + body
     return struct.pack(">i", len(rest)) + rest
 

@@ -1,4 +1,4 @@
-"""Our own client protocol as the load generator writes it, held against the types that nodes decode it with."""
+"""Tests that check the load generator's hand-written codec against the production message types."""
 
 import msgspec
 import pytest
@@ -25,14 +25,14 @@ RESULTS = [
 
 
 def encode(message: object) -> bytes:
-    """As nodes do it."""
+    """Encode and frame a message as a node does."""
     return frame(msgspec.msgpack.encode(message))
 
 
 def greeted(
     monkeypatch: pytest.MonkeyPatch, kind: type[PaxosSession] = PaxosSession, rest: bytes = b""
 ) -> PaxosSession:
-    """A session whose node has said welcome, and perhaps more."""
+    """Return a session that has completed its handshake and also received `trailing`."""
     fake = plug(monkeypatch)
     session = kind(("h", 1), 1.0, "c", "bank", ragged([b"?"]), 0)
     session._client = ClientId(BIG)
@@ -42,7 +42,7 @@ def greeted(
 
 
 def payloads(data: bytes) -> list[bytes]:
-    """Of each frame."""
+    """Return the payload of each frame in `data`."""
     return list(FrameReader(2**20).feed(data))
 
 

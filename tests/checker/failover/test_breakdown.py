@@ -1,4 +1,4 @@
-"""A wait of a client is cut into phases that follow each other without gap or overlap."""
+"""Tests for splitting client outages into failover phases."""
 
 from itertools import pairwise
 from typing import Any
@@ -36,7 +36,7 @@ def event(ms: float, node: int, name: str, peer: int | None = None, **more: Any)
 
 
 def elected(start: float, winner: int = 2) -> list[Event]:
-    """3 ms of pre-vote, 10 ms of phase 1, 5 ms of filling."""
+    """Return the events of an election with 3 ms of pre-vote, 10 ms of phase 1 and 5 ms of gap filling."""
     return [
         event(start, winner, "campaign"),
         event(start + 3, winner, "phase1", rnd=2002),
@@ -47,7 +47,7 @@ def elected(start: float, winner: int = 2) -> list[Event]:
 
 
 BEFORE_IT = [event(-5000, node, "leader", 3, rnd=1003, cause="round") for node in (1, 2, 3)]
-"""Node 3 leads."""
+"""Events that establish node 3 as the leader before the fault."""
 
 KILLED = [
     *BEFORE_IT,
@@ -86,7 +86,7 @@ def test_a_killed_leader() -> None:
     }  # fmt: skip
     assert (anatomy.old_leader, anatomy.new_leader, anatomy.rnd, anatomy.attempts) == (3, 2, 2002, 1)
     assert anatomy.timer_share == 0
-    assert anatomy.remainder_ms == 1  # the request that was under way when the fault came
+    assert anatomy.remainder_ms == 1  # The time before the fault.
     assert anatomy.is_explained
 
 
@@ -112,7 +112,7 @@ def test_a_silent_leader_costs_the_detectors_delay_and_the_clients_patience() ->
 
 
 def test_what_the_client_does_while_nobody_leads_costs_nothing() -> None:
-    """It pauses and asks around, but is at the new leader before that one is ready."""
+    """The client backs off and retries, but reaches the new leader before it is ready."""
     steps = (*FOUND, step(5, "left", "a:2", "no_leader"), step(5, "pause"), step(20, "resume"), step(20, "use", "a:2"))
     anatomy = split(facts(KILLED, 36, 20, *steps))
     assert anatomy.phases_ms[CLIENT_TIMEOUT] == anatomy.phases_ms[RECONNECT] == 0
@@ -193,7 +193,7 @@ def test_when_the_fault_struck(begun: float, done: float, expected: float) -> No
 
 
 def test_clocks_of_other_machines_are_known_to_a_few_milliseconds() -> None:
-    """Node 2 seems to be elected before the fault, by its clock: parts are cut short, none is negative."""
+    """Skew makes node 2's campaign appear to start before the fault."""
     shifted = [Event(each.time_ns - ns(20), each.node, each.event, each.peer, each.rnd, each.cause) for each in KILLED]
     given = facts(shifted, 36, 4, *FOUND)
     anatomy = split(Facts(given.wait, given.events, given.fault, ns(25), ADDRESSES))
@@ -222,7 +222,6 @@ some_steps = st.lists(
 def test_parts_follow_each_other_and_make_up_the_wait(
     events: list[Event], steps: list[Step], begun: float, done: float, end: float, sent: float
 ) -> None:
-    """Whatever nodes and clients say, in whatever order."""
     given_steps = sorted(steps, key=lambda each: each.time_ns)
     given_events = sorted([*events, *elected(100)], key=lambda each: each.time_ns)
     try:
@@ -256,7 +255,6 @@ def test_primary_backup_has_a_view_instead_of_a_round() -> None:
 
 
 def test_without_a_leader_the_client_finds_another_replica() -> None:
-    """EPaxos: nobody is elected."""
     events = [event(2, 1, "link_lost", 3), event(3, 2, "suspected", 3, cause="link")]
     anatomy = split(facts(events, 40, 4, *FOUND))
     assert anatomy.phases_ms[RECONNECT] == 3

@@ -1,4 +1,4 @@
-"""Unknown options are rejected instead of being treated as data."""
+"""Tests that unknown options are rejected instead of being treated as data."""
 
 import subprocess
 from collections.abc import Iterator

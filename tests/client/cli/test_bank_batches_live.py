@@ -1,4 +1,4 @@
-"""`bankclient --bench --batch`: whole batches against a real cluster, one of whose leaders is killed amid them."""
+"""Integration tests for `bankclient --bench --batch` against a real cluster."""
 
 import json
 import subprocess

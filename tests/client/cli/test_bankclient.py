@@ -1,4 +1,4 @@
-"""The command line of `bankclient`: help, versions, and errors, all of them without a cluster."""
+"""Tests for the help, completion and usage errors of `bankclient`."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""`bankclient` as a process against real sockets: every way in which a node can fail, and what the user gets to see."""
+"""Integration tests that run `bankclient` against a fake cluster over real sockets."""
 
 import json
 import os
@@ -36,7 +36,7 @@ LIMIT_S = 60
 
 @dataclass
 class Live:
-    """Three ports in front of one state, see single_node_server.py."""
+    """A running `single_node_server.py` with three fake nodes."""
 
     process: "subprocess.Popen[str]"
     ports: list[int]
@@ -49,7 +49,7 @@ class Live:
         return ",".join(self.address(number) for number in numbers or (1, 2, 3))
 
     def obey(self, *lines: str) -> None:
-        """Set moods, and wait until they are set."""
+        """Send control commands and wait until they have taken effect."""
         assert self.process.stdin is not None
         assert self.process.stdout is not None
         for line in lines:
@@ -59,7 +59,7 @@ class Live:
         assert self.process.stdout.readline() == "done\n"
 
     def totals(self) -> dict[str, int]:
-        """Stop, and say how many requests came and how many commands were applied."""
+        """Stop the server and return its final counters."""
         assert self.process.stdin is not None
         assert self.process.stdout is not None
         self.process.stdin.close()
@@ -102,7 +102,7 @@ def run(home: Path, *arguments: str, stdin: str = "", **more: str) -> "subproces
 
 
 def in_bash(home: Path, line: str) -> "subprocess.CompletedProcess[str]":
-    """For redirections. `bankclient` is one word there."""
+    """Run a Bash command line in which `bankclient` is defined, to test redirections."""
     start = shlex.join(BANKCLIENT)
     return subprocess.run(
         ["bash", "-c", f'bankclient() {{ {start} "$@"; }}\n{line}'],
@@ -113,7 +113,7 @@ def in_bash(home: Path, line: str) -> "subprocess.CompletedProcess[str]":
 FULL = "could not be written: No space left on device\n"
 
 
-# One transaction.
+# Single transactions
 
 
 def test_single_transactions_and_their_exit_codes(live: Live, tmp_path: Path) -> None:
@@ -187,7 +187,7 @@ def test_a_silent_cluster_leaves_the_outcome_unknown(live: Live, tmp_path: Path)
 
 
 def test_the_wrong_cluster_is_told_at_once(live: Live, tmp_path: Path) -> None:
-    """It does not wait for its time limit, which the test would not outlast."""
+    """The request timeout exceeds the test's timeout, so waiting for it would fail the test."""
     done = run(tmp_path, "balance", "17", "--cluster", "other", "--timeout", "1000s", "--nodes", live.nodes())
     assert done.returncode == 1
     assert "this is cluster 'local', not 'other'" in done.stderr
@@ -203,7 +203,7 @@ def test_cluster_file(live: Live, tmp_path: Path) -> None:
     assert run(elsewhere, "balance", "1", PAXOS_CONFIG="../cluster.yml").stdout == "account 1: balance 7\n"
 
 
-# The bench, and nodes that fail.
+# Benchmarks with node faults
 
 
 def bench(home: Path, *arguments: str, **more: str) -> tuple[int, dict[str, Any]]:
@@ -240,7 +240,7 @@ def test_the_bench_goes_on_elsewhere(live: Live, tmp_path: Path, mood: str, caus
 
 @pytest.mark.parametrize(("mood", "limit"), [("silent", "read"), ("mute", "dial")])
 def test_the_bench_leaves_a_node_that_says_nothing(live: Live, tmp_path: Path, mood: str, limit: str) -> None:
-    """On a busy machine the next node may be too slow, too. That one move is enough shows test_session.py."""
+    """Only the first reconnect is checked, because the next node may also time out on a busy host."""
     live.obey("2 lead", f"1 {mood}")
     code, report = bench(tmp_path, "-n", "50", "--nodes", live.nodes(), f"--{limit}-timeout=200ms")
     assert (code, report["together"]["answered"], live.totals()["commands"]) == (0, 50, 50)
@@ -248,8 +248,7 @@ def test_the_bench_leaves_a_node_that_says_nothing(live: Live, tmp_path: Path, m
 
 
 class SmallBuffer:
-    """An endpoint whose connections keep few bytes in the kernel: else it takes megabytes of requests to see that a
-    node does not read."""
+    """An endpoint with a small socket send buffer, so that writes block without megabytes of requests."""
 
     def __init__(self, reactor: Any, address: Address) -> None:
         self.endpoint = TcpEndpoint(reactor, address)
@@ -287,7 +286,7 @@ def test_a_node_that_takes_no_bytes_is_left_after_the_write_timeout(live: Live) 
 
 
 def test_a_black_hole_is_left_after_the_dial_timeout(live: Live, tmp_path: Path) -> None:
-    """A listening socket whose queue is full: the kernel drops further SYNs, as a machine that is gone does."""
+    """A full listen backlog makes the kernel drop SYNs, which simulates an unreachable host."""
     with socket.create_server(("127.0.0.1", 0), backlog=0) as hole:
         fillers = []
         for _ in range(4):
@@ -315,7 +314,7 @@ def test_a_black_hole_is_left_after_the_dial_timeout(live: Live, tmp_path: Path)
 def test_the_leader_dies_at_command_k(live: Live, tmp_path: Path, clients: int, outstanding: int, share: bool) -> None:
     history = tmp_path / "history.jsonl"
     total = clients * 500
-    live.obey(f"1 {total // 2 + 100}")  # else the bench may be over before the shell has run
+    live.obey(f"1 {total // 2 + 100}")  # Keep the benchmark from finishing before the trigger runs.
     code, report = bench(
         tmp_path, "-n", "500", "--clients", str(clients), "--outstanding", str(outstanding), *(["--share"] * share),
         "--nodes", live.nodes(), "--history", str(history),
@@ -323,7 +322,7 @@ def test_the_leader_dies_at_command_k(live: Live, tmp_path: Path, clients: int, 
     )  # fmt: skip
     assert code == 0
     assert report["together"]["answered"] == total
-    # Which of them it is depends on what arrives first: the redirect of one node or the end of the other.
+    # The cause depends on whether the redirect or the disconnect arrives first.
     assert sum(report["reconnects"][cause] for cause in ("error", "closed", "redirect")) >= 1
     (mark,) = report["marks"]
     assert mark["exit_code"] == 0
@@ -377,7 +376,7 @@ def test_an_interrupted_transaction_does_not_look_done(live: Live, tmp_path: Pat
 
 
 def live_long_enough(live: Live, process: "subprocess.Popen[str]", requests: int = 100, hellos: int = 0) -> None:
-    """Wait until the client has been served."""
+    """Wait until the server has seen enough requests or handshakes, or the client has exited."""
     assert live.process.stdin is not None
     assert live.process.stdout is not None
     while process.poll() is None:
@@ -419,7 +418,7 @@ def test_open_loop(live: Live, tmp_path: Path) -> None:
     assert report["methods"]["rtt"] == "from the time at which a request was due"
 
 
-# The manual mode.
+# Manual mode
 
 
 def test_lines_from_a_pipe(live: Live, tmp_path: Path) -> None:
@@ -488,7 +487,7 @@ def test_a_conversation(talk: Callable[..., Any], tmp_path: Path) -> None:
     child.send("deposit 17 100\r")
     child.expect("account 17: balance 100")
     child.expect("bank>")
-    child.send("\r")  # just Enter: the lab's three questions
+    child.send("\r")  # An empty line prompts for the account, transaction and amount.
     child.expect("account:")
     child.send("17\r")
     child.expect("transaction .*:")
@@ -505,15 +504,15 @@ def test_a_conversation(talk: Callable[..., Any], tmp_path: Path) -> None:
     child.expect("did you mean deposit")
     child.send("help\r")
     child.expect("transfer ACCOUNT TO AMOUNT")
-    child.send("bal\t 17\r")  # completion
+    child.send("bal\t 17\r")  # Tab completion
     child.expect("account 17: balance 70")
     child.send("deposit\r")
     child.expect("account:")
-    child.send("\x03")  # Ctrl-C: forget it
+    child.send("\x03")  # Ctrl-C cancels the command.
     child.expect("bank>")
     child.send("status\r")
     child.expect("transactions answered")
-    child.expect("bank>")  # a ctrl-D that comes between two prompts is the terminal's
+    child.expect("bank>")  # Between prompts, the terminal driver would consume Ctrl-D.
     child.send("\x04")  # Ctrl-D
     child.expect(pexpect.EOF)
     child.wait()
@@ -531,7 +530,7 @@ def test_history_is_there_in_the_next_conversation(talk: Callable[..., Any]) -> 
     child.expect(pexpect.EOF)
     child.wait()
     again = talk()
-    again.send("\x1b[A\r")  # up
+    again.send("\x1b[A\r")  # Up arrow
     again.expect("account 5: balance 110")
 
 

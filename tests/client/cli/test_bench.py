@@ -1,4 +1,4 @@
-"""The bench sends exactly what it was asked for, measures it, and runs commands at exact counts."""
+"""Tests for the benchmark's load generation, measurements, triggers and reports."""
 
 import io
 import json
@@ -22,7 +22,7 @@ from tests.client.harness import Node, Stage
 
 
 class Played:
-    """A bench on a stage. Each node answers each request after `delay_s` of virtual time."""
+    """A benchmark against fake nodes that reply to each request after `delay_s` of virtual time."""
 
     def __init__(self, plan: BenchPlan, delay_s: float = 0.002, **more: Any) -> None:
         self.stage = Stage()
@@ -85,7 +85,7 @@ def test_each_client_has_that_many_requests_under_way() -> None:
 
 
 class LastFirst(Played):
-    """The first request of all is answered last."""
+    """A scenario that delays the first reply until the session window is full."""
 
     def reply(self, node: Node, command: Command[Any]) -> None:
         if command.seq == 1 and self.bench.ended < OUTSTANDING_MAX - 1:
@@ -120,7 +120,7 @@ def test_open_loop_sends_on_time_although_answers_are_late_and_counts_the_waitin
 
 
 def test_open_loop_measures_from_the_time_at_which_a_request_was_due() -> None:
-    """The program sleeps for half a second: what was due meanwhile has waited, and this shows."""
+    """A client-side stall must show up in the latencies, avoiding coordinated omission."""
     played = Played(BenchPlan(requests=10, rate=100))
     played.bench.start()
     node = played.stage.nodes[0]

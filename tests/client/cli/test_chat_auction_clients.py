@@ -1,4 +1,4 @@
-"""chatclient and auctionclient in words: forms, sentences, spellings of the sources, the countdown, the report."""
+"""Tests for the parsing, formatting and screens of `chatclient` and `auctionclient`."""
 
 import io
 import json
@@ -76,7 +76,7 @@ def auction_op(*words: str) -> Any:
     return Form.from_words(side, list(words)).op()
 
 
-# --- The chat
+# Chat
 
 
 def test_a_message_gets_a_random_unique_id() -> None:
@@ -160,7 +160,7 @@ def test_histories_of_the_chat_can_be_read_by_the_checker(op: Any) -> None:
         assert model.read_result(json.dumps(side.result_json(result)).encode()) == result
 
 
-# --- Auctions
+# Auctions
 
 
 def test_words_become_operations_of_auctions() -> None:
@@ -251,7 +251,7 @@ def test_the_countdown_follows_the_clusters_clock_and_not_ours() -> None:
     clock = Clock()
     watch = Countdown(clock)
     assert watch.sentence("ann") == "not open yet"
-    watch.on_status(STATUS)  # 30.5 s are left there; by our own clock it would be 25
+    watch.on_status(STATUS)  # The cluster reports 30.5 s remaining, while the local clock implies 25 s.
     assert watch.left_s() == pytest.approx(30.5)
     clock.now += 10
     assert watch.sentence("ann") == "open, 00:20.5 left, 120 by you"
@@ -273,7 +273,7 @@ def test_a_narrow_terminal_still_shows_the_countdown() -> None:
 
 
 class FakeBidder:
-    """What `report` looks at."""
+    """A stub with the attributes that `build_report` reads."""
 
     def __init__(self, name: str, *made: tuple[int, str]) -> None:
         self.name = name
@@ -302,7 +302,7 @@ def test_the_report_finds_lost_bids_and_false_winners() -> None:
     assert findings(STATUS, FakeBidder("ann", (120, "success"))) == ["the auction is not over"]
 
 
-# --- Spellings of the sources
+# Options and terminal output
 
 
 @pytest.mark.parametrize(
@@ -358,11 +358,11 @@ def test_a_wrong_name_or_loss_is_told(tmp_path: Path) -> None:
 def test_a_name_typed_goes_before_one_of_the_environment(
     cli: Any, given: str, command: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The environment's are bad here, so that reading one shows."""
+    """The environment variables are invalid, so using one produces an error."""
     monkeypatch.setenv("PAXOS_NAME", "\x1b")
     monkeypatch.setenv("PAXOS_ID", "\x1b")
     runner = CliRunner()
-    nowhere = ["--loss", "2"]  # also refused, but behind the names
+    nowhere = ["--loss", "2"]  # Also invalid, but validated after the name.
     assert f"'{given}'" in runner.invoke(cli, [*command, *nowhere]).output
     assert "'--loss'" in runner.invoke(cli, [given, "ann", *command, *nowhere]).output
 

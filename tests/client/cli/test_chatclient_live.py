@@ -1,4 +1,4 @@
-"""`chatclient` as a process against a real node: what comes from a pipe, and listening without anybody who reads."""
+"""Integration tests for `chatclient` and the chat library client against a real cluster."""
 
 import os
 import re
@@ -50,7 +50,7 @@ def test_the_last_newline_of_a_pipe_is_no_part_of_the_message(cluster: LocalClus
 def test_listening_ends_when_it_cannot_be_written(cluster: LocalCluster, stdout: str, err: str) -> None:
     assert in_bash(cluster, "chatclient post hall hello").returncode == 0
     done = in_bash(cluster, f"timeout 20 {CHATCLIENT} listen hall --from 0 {stdout}")
-    moves = re.compile(r"^\(.*\)\n", re.MULTILINE)  # on the way to the leader
+    moves = re.compile(r"^\(.*\)\n", re.MULTILINE)  # Printed during leader discovery.
     assert (done.returncode, moves.sub("", done.stderr)) == (5, err)
 
 

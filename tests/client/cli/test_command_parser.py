@@ -1,4 +1,4 @@
-"""What people type: addresses, cluster files, transactions, durations; and what they are told when it is wrong."""
+"""Tests for parsing addresses, cluster files, commands and durations, and for cluster discovery."""
 
 from pathlib import Path
 
@@ -200,7 +200,7 @@ def test_of_several_clusters_here_the_one_with_our_application_is_found(
         path.write_text(make_config(application=application, cluster=folder))
     assert [Settings().target(name).cluster for name in ("kv", "bank")] == ["kv", "local"]
     (tmp_path / "notes" / "old").mkdir(parents=True)
-    monkeypatch.chdir(tmp_path / "notes" / "old")  # also from below
+    monkeypatch.chdir(tmp_path / "notes" / "old")  # Discovery also searches parent directories.
     assert [Settings().target(name).cluster for name in ("kv", "bank")] == ["kv", "local"]
     with pytest.raises(click.UsageError, match="start one with chat: paxoscluster up --application chat"):
         Settings().target("chat")

@@ -1,4 +1,4 @@
-"""What people type at `kvclient`, what it says, and what it says when that is wrong. Without a cluster."""
+"""Tests for the parsing, formatting and usage errors of `kvclient`."""
 
 from pathlib import Path
 from typing import Any

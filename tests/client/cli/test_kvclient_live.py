@@ -1,4 +1,4 @@
-"""`kvclient` as a process against a cluster of real nodes: single commands, pipes, the prompt, the bench, histories."""
+"""Integration tests for `kvclient` and the key-value library client against a real cluster."""
 
 import asyncio
 import json
@@ -88,7 +88,7 @@ def test_the_prompt(cluster: LocalCluster, tmp_path: Path) -> None:
             ("list two/", "two/a\\s+two words"),
             ("status", "operations answered"),
         ):
-            child.expect("kv>")  # only then it listens
+            child.expect("kv>")  # Wait until the prompt accepts input.
             child.send(f"{typed}\r")
             child.expect(answer)
         child.expect("kv>")
@@ -127,7 +127,7 @@ def test_a_bench_whose_leader_dies_is_linearizable(cluster: LocalCluster, tmp_pa
 
 
 def test_many_outstanding_requests_with_large_values(cluster: LocalCluster) -> None:
-    """256 answers of 64 KiB are more than a node keeps for one connection: it says so, and the reads come again."""
+    """The replies exceed a node's per-connection buffer limit, so some reads are rejected and retried."""
     size = ["--keys", 4, "--value-size", KV_VALUE_BYTES_MAX, "--output", "json"]
     assert kv(cluster, "--bench", "-n", 20, "--reads", 0, *size).returncode == 0
     done = kv(cluster, "--bench", "-n", 600, "--outstanding", 256, "--reads", 100, *size)
@@ -145,7 +145,7 @@ def _pid(cluster: LocalCluster, node: Any) -> int:
 @pytest.fixture(scope="module")
 def leaderless(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     folder = tmp_path_factory.mktemp("epaxos") / "cluster"
-    more = STEADY + "epaxos: {recover: 60s}\n"  # nobody ends the instances of a replica that is only slow
+    more = STEADY + "epaxos: {recover: 60s}\n"  # Do not recover the instances of a merely slow replica.
     with LocalCluster.create(folder, engine="epaxos", application="kv", more=more) as made:
         made.start()
         made.wait_ready()
@@ -153,7 +153,7 @@ def leaderless(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluste
 
 
 def _own_commits(cluster: LocalCluster) -> list[int]:
-    """How many instances each node has brought to an end for its own clients."""
+    """Return the number of instances that each node has committed as command leader."""
     pattern = r'^paxos_epaxos_commits_total\{[^}]*path="(?:fast|slow)"[^}]*\} (\d+)'
     at_rest(cluster)
     texts = [cluster.apis[node].metrics() for node in cluster.members]
@@ -179,7 +179,6 @@ def test_without_a_leader_one_client_serves_itself_at_all_nodes_in_turns(leaderl
 
 
 def test_without_a_leader_the_clients_of_a_dead_node_go_on_elsewhere(leaderless: LocalCluster, tmp_path: Path) -> None:
-    """256 requests of a client at a time, nodes in turns, kill -9: every answer finds the request that caused it."""
     history = tmp_path / "history.jsonl"
     victim = leaderless.members[1]
     words = ["--bench", "-n", 600, "--clients", 2, "--outstanding", 256, "--target", "round-robin", "--reads", 50]
@@ -196,7 +195,7 @@ def test_without_a_leader_the_clients_of_a_dead_node_go_on_elsewhere(leaderless:
 
 
 def test_a_program_counts_right_while_the_leader_dies(cluster: LocalCluster) -> None:
-    """The library, called from threads, from asyncio and by name: each addition takes effect once."""
+    """Increment concurrently from threads and from asyncio, with and without idempotency keys."""
 
     async def count() -> None:
         async with connect(cluster.config_path, timeout_s=60) as kv:

@@ -1,4 +1,4 @@
-"""What a bench tells Prometheus, while it runs and at its end."""
+"""Integration tests for the benchmark's Prometheus endpoint and metrics file."""
 
 import socket
 import subprocess

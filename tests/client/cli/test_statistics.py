@@ -1,4 +1,4 @@
-"""Statistics against data whose answers are known, and against slow obvious definitions."""
+"""Tests for the benchmark statistics, using known data sets and reference implementations."""
 
 import math
 import statistics as reference
@@ -18,7 +18,7 @@ times = st.integers(0, 10**12)
     [
         pytest.param([], Summary(0, 0.0, 0, 0, 0.0, 0.0, 0), id="nothing was measured"),
         pytest.param([5], Summary(1, 5.0, 5, 5, 5.0, 0.0, 5), id="one value has no deviation"),
-        # Wikipedia, "Standard deviation": this population has deviation 2; as a sample sqrt(32/7).
+        # Wikipedia, "Standard deviation": the population value is 2, and the sample value is sqrt(32/7).
         pytest.param(
             [2, 4, 4, 4, 5, 5, 7, 9], Summary(8, 5.0, 2, 9, 4.5, math.sqrt(32 / 7), 9), id="deviation of a sample"
         ),
@@ -35,8 +35,8 @@ def test_known_data(values: list[int], expected: Summary) -> None:
     assert summarize(values) == expected
 
 
-# NIST StRD, univariate summary statistics, "NumAcc1" (mean 10000002, deviation exactly 1) and "NumAcc4" scaled by ten
-# (mean 100000002, deviation exactly 1): naive sums of squares in floating point fail on the second.
+# NIST StRD univariate data sets, both with a standard deviation of exactly 1. A naive floating-point sum of squares
+# fails on NumAcc4, which is scaled by ten here to make it integral.
 @pytest.mark.parametrize(
     ("values", "mean"),
     [
@@ -67,7 +67,7 @@ def test_percentile_is_the_smallest_value_that_enough_values_do_not_exceed(value
 
 
 def meter(script: str) -> GapMeter:
-    """Each character is one millisecond: i invoke, a answered, f failed, anything else nothing."""
+    """Drive a `GapMeter` with one character per tick: "i" invokes, "a" answers, "f" fails and "." waits."""
     gap, unanswered = GapMeter(), 0
     for now, character in enumerate(script):
         if character == "i":

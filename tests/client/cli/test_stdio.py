@@ -1,4 +1,4 @@
-"""Programs whose standard streams are closed, full or broken, or have another alphabet: one line, and no traceback."""
+"""Tests that clients handle closed, full, broken and non-UTF-8 standard streams without a traceback."""
 
 import os
 import shlex
@@ -17,7 +17,7 @@ FULL = "the output could not be written: No space left on device\n"
 
 
 def shell(home: Path, line: str, **more: str) -> tuple[int, str, str]:
-    """Exit code, stdout and stderr of a line of bash, in which the client programs have their names."""
+    """Run a Bash command line in which the clients are defined, and return (exit code, stdout, stderr)."""
     names = "".join(f'{name}() {{ {shlex.join(relaxed_timeouts.program(name))} "$@"; }}\n' for name in PROGRAMS)
     kept = {name: value for name, value in os.environ.items() if not name.startswith(("PAXOS_", "XDG_", "PYTHONIO"))}
     done = subprocess.run(
@@ -58,7 +58,7 @@ def test_a_closed_stdin_is_no_value(tmp_path: Path) -> None:
 
 
 def test_an_empty_pipe_is_no_value(tmp_path: Path) -> None:
-    """As where the variable of a script is unset."""
+    """An unset variable in a script must not store an empty value."""
     code, _, err = shell(tmp_path, f"kvclient put x $UNSET {NOWHERE}")
     assert code == 2
     assert err.endswith("Missing argument 'VALUE', and the pipe is empty; write '' if it is to be.\n")

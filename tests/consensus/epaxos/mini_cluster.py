@@ -1,7 +1,7 @@
-"""A cluster of EPaxos engines in memory: messages in flight that are delivered in any order, lost or repeated; disks
-that lose what was not synced; restarts from records. Checked after every step: EA, EV, EX. At the end: LIV.
+"""An in-memory EPaxos cluster with message loss, duplication and reordering, and crashes that drop unsynced writes.
 
-Commands are deposits into, and balances of, a few accounts of the bank, so few keys make many conflicts.
+Agreement and visibility are checked after every step, and execution order and liveness when the cluster settles.
+Commands use a few bank accounts, so that conflicts are frequent.
 """
 
 from collections import deque
@@ -33,19 +33,19 @@ def access_of(body: bytes, count: int) -> Access:
 
 
 class Machine:
-    """One replica with its disk. What is not durable is lost in a crash."""
+    """A replica with a simulated disk that loses unsynced writes in a crash."""
 
     def __init__(self, cluster: "MiniCluster", node: int) -> None:
         self.cluster = cluster
         self.node = node
-        self.records: list[Any] = []  # durable
-        self.lost: list[Any] = []  # headers of those that cannot be read
+        self.records: list[Any] = []  # Durable records.
+        self.lost: list[Any] = []  # Headers of corrupt records.
         self.unsynced: deque[tuple[int, list[Any]]] = deque()
         self.held: deque[tuple[int, tuple[int, ...], Any]] = deque()
         self.engine: EPaxos | None = None
         self.persisted = 0
         self.is_disk_stuck = False
-        self.order: list[tuple[int, int]] = []  # executed in this incarnation
+        self.order: list[tuple[int, int]] = []
 
     def start(self) -> None:
         cluster = self.cluster
@@ -83,7 +83,7 @@ class Machine:
         number, records = self.unsynced.popleft()
         for record in records:
             assert not isinstance(record, SnapshotPiece | SnapshotTaken | Truncated)
-            # as the disk would give it back
+            # Round-trip the record through its on-disk encoding.
             self.records.append(msgspec.msgpack.decode(msgspec.msgpack.encode(record), type=type(record)))
         self.persisted = number
         self.engine.on_persisted(number)
@@ -111,7 +111,7 @@ class Machine:
 
 
 class MiniCluster:
-    """N replicas. `rng` decides everything."""
+    """A cluster of `n` replicas whose behavior is determined by `seed`."""
 
     def __init__(self, n: int, seed: int = 0, settings: Settings = SETTINGS) -> None:
         self.nodes = tuple(range(1, n + 1))
@@ -132,7 +132,7 @@ class MiniCluster:
         for node in self.nodes:
             self.machines[node].start()
 
-    # The world
+    # Network, disks and time
 
     def post(self, src: int, receivers: tuple[int, ...], message: Any) -> None:
         for node in receivers:
@@ -151,7 +151,7 @@ class MiniCluster:
         machine.drain()
 
     def deliver_all(self, kinds: tuple[type, ...] | None = None) -> None:
-        """Deliver, in the order of sending, until nothing (of these kinds) is in flight; sync all disks meanwhile."""
+        """Sync disks and deliver messages in order until none of the given `kinds` (by default, any) remain."""
         while True:
             self.sync_all()
             index = next((i for i, one in enumerate(self.flight) if kinds is None or isinstance(one[2], kinds)), None)
@@ -173,13 +173,13 @@ class MiniCluster:
                 machine.drain()
 
     def run(self, ms: int) -> None:
-        """Let time pass without faults."""
+        """Advance time without injecting faults."""
         for _ in range(ms // TICK_MS):
             self.tick()
             self.deliver_all()
 
     def warm_up(self) -> None:
-        """Until all serve clients."""
+        """Run until all replicas are serving."""
         for _ in range(50):
             if all(machine.engine.is_serving for machine in self.machines.values()):
                 return
@@ -204,7 +204,7 @@ class MiniCluster:
     # Invariants
 
     def note_commits(self, machine: Machine) -> None:
-        """EA and EV."""
+        """Check a replica's committed instances for agreement and visibility."""
         assert machine.engine is not None
         for instance in machine.engine.grid:
             if instance.status < COMMITTED:
@@ -225,7 +225,7 @@ class MiniCluster:
             self.accesses[instance.id] = access
 
     def note_executed(self, machine: Machine, body: bytes, count: int) -> None:
-        """EX: the same order of interfering commands everywhere. Kept per key: writes in order, with reads between."""
+        """Record the order in which a replica accesses each account."""
         if body == NOOP:
             return
         for command in _decode(array_of(body, count)):
@@ -237,7 +237,7 @@ class MiniCluster:
                 seen.append((raw, op.kind != BALANCE))
 
     def check_orders(self) -> None:
-        """EX over all running replicas, as far as each has come since its start."""
+        """Check that the replicas' write orders for each account are prefixes of one another."""
         writes: dict[int, list[bytes]] = {}
         for machine in self.machines.values():
             for account, seen in machine.__dict__.get("seen", {}).items():
@@ -257,7 +257,7 @@ class MiniCluster:
         )
 
     def settle(self, ms: int = 8000) -> None:
-        """LIV: everything that runs comes to the same end, within a bound."""
+        """Run until the live replicas converge, and fail if that takes longer than `ms`."""
         for _ in range(ms // TICK_MS):
             self.run(TICK_MS)
             if self.is_settled():
@@ -267,7 +267,7 @@ class MiniCluster:
             "LIV: " + "; ".join(f"{n}: {m.engine and m.engine.status()}" for n, m in self.machines.items())
         )
 
-    # Chaos
+    # Fault injection
 
     def step(self, loss: float = 0.05, crash: float = 0.002, accounts: int = 3) -> None:
         rng, dice = self.rng, self.rng.random()

@@ -1,4 +1,4 @@
-"""What commands touch, and the conflict index against brute force over all instances that it was told of."""
+"""Tests for interference, and for the conflict index against a brute-force model."""
 
 import msgspec
 import pytest
@@ -116,7 +116,6 @@ def test_the_index_against_brute_force(known: list, new: Access) -> None:
         max((s for (q, s), cell in against.items() if q == column and cell[2]), default=-1) for column in range(N)
     ]
     seq = max((cell[0] for cell in against.values()), default=0)
-    # Only "everything" is kept coarser than keys: it never says less.
     assert index.newest(new) == newest
     assert index.newest_executed(new) == executed
     deps, first_seq = index.first_attributes(0, 99, new)
@@ -162,7 +161,7 @@ def test_below_the_floor_nothing_is_forgotten_that_a_new_instance_would_miss(
 def test_a_voter_that_knows_the_same_instances_agrees_with_the_owner(
     known: list, settled: list, further: list, new: Access
 ) -> None:
-    """Whatever each has heard of who has executed what: an owner's news are never ahead of what the voter executed."""
+    """The attributes match for any execution progress, because an acceptor has executed all settled instances."""
     owner, voter = ConflictIndex(N), ConflictIndex(N)
     for one in known:
         owner.add(*one)
@@ -187,7 +186,7 @@ def test_a_snapshot_keeps_the_index() -> None:
 
 
 def test_nobody_looks_at_each_account_when_a_snapshot_begins() -> None:
-    """There may be hundreds of thousands, and clients wait."""
+    """Copying hundreds of thousands of keys would stall clients."""
     index = ConflictIndex(3)
     for account in range(100):
         index.add(1, account, 1, Access(writes=frozenset([account, (account,)])))
@@ -199,7 +198,7 @@ def test_too_many_keys_leave_a_blind_spot_that_is_known() -> None:
     index.add(0, 3, 1, Access(writes=frozenset({"a"}), writes_some=True))
     index.add(0, 9, 1, Access(writes=frozenset({"b"}), writes_some=True))
     index.drop_all((5, -1, -1))
-    index.drop_all((9, -1, -1))  # one after the other
+    index.drop_all((9, -1, -1))  # Ignored while an eviction is in progress.
     for _ in range(3):
         index.sweep(1)
     assert len(index) == 1

@@ -1,4 +1,4 @@
-"""Execution order, quorums and thrifty peers: the pure functions, and the incremental executor against a slow one."""
+"""Tests for quorum sizes, thrifty peers and execution order, including comparisons with a brute-force model."""
 
 from random import Random
 
@@ -109,7 +109,7 @@ def graphs(draw: st.DrawFn) -> tuple[int, dict]:
 
 
 def slow_order(n: int, instances: dict) -> set[tuple]:
-    """Which pairs (first, second) are fixed by the rules: reachability by brute force."""
+    """Return `("runs", id)` for each executable instance and `(first, second)` for each required ordering."""
     reach = {
         here: {(q, s) for q in range(n) for s in range(deps[q] + 1)} - {here} for here, (_, deps) in instances.items()
     }
@@ -167,7 +167,6 @@ def test_the_incremental_executor_runs_the_same_in_whatever_order_commits_come(
 
 
 def test_nothing_is_looked_at_again_while_its_blocker_is_missing() -> None:
-    """No scan of the log per command: with 1 000 instances behind one that is missing, a commit looks at a few."""
     grid, executor = Grid(3), Executor(Grid(3))
     executor.grid = grid
     looks = 0

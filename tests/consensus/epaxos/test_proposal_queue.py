@@ -1,4 +1,4 @@
-"""Which commands begin, and which wait at a key that has enough open writes."""
+"""Tests for the EPaxos proposal queue and its per-key limits."""
 
 from random import Random
 
@@ -23,7 +23,7 @@ def batch(*commands: bytes) -> Batch:
 
 
 class Replica:
-    """Begins what the intake gives, and executes it in order."""
+    """A driver that starts the instances that the queue releases and executes them in order."""
 
     def __init__(self, **limits: int) -> None:
         self.intake = Intake(footprints_of(Bank()), Limits(**limits))
@@ -94,7 +94,7 @@ def test_the_commands_of_a_client_stay_in_order() -> None:
 
 
 def test_a_series_and_the_slots_behind_it_stay_together() -> None:
-    """Its no-ops alone touch nothing; as an instance they would be taken for what a recovery decides."""
+    """An instance with only the padding could be mistaken for a recovered no-op."""
     replica = Replica()
     for client in range(EPAXOS_OPEN_PER_KEY):
         replica.add(command(7, client))
@@ -112,7 +112,7 @@ def test_a_series_and_the_slots_behind_it_stay_together() -> None:
 
 
 def test_what_waits_at_a_hot_key_goes_in_instances_of_bounded_size() -> None:
-    """One instance with all of it would be longer than a frame between nodes, and never arrive."""
+    """A single instance with the whole backlog could exceed the frame size limit."""
     few = 4 * len(command(7, 1))
     replica = Replica(run_bytes=few)
     sent = [command(7, client) for client in range(100)]
@@ -142,7 +142,6 @@ def test_a_series_longer_than_a_run_goes_whole_and_alone() -> None:
 
 
 def test_much_that_waits_at_hot_keys_does_not_keep_others_waiting() -> None:
-    """Two keys alone could fill the window for ever."""
     few = 4 * len(command(7, 1))
     replica = Replica(run_bytes=few, window_bytes=EPAXOS_OPEN_PER_KEY * few)
     for client in range(200):

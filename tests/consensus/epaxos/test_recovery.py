@@ -1,4 +1,4 @@
-"""Recovery, rule by rule, and the published defect of the original protocol. [EP* Fig. 3; Sutra 2020; rules 69, 79]"""
+"""Tests for EPaxos recovery and the acceptor, including Sutra's counterexample. [EP* Fig. 3; rules 69, 79]"""
 
 from random import Random
 
@@ -72,7 +72,7 @@ def told(one: Recovery, *replies: PrepareReply) -> Recovery:
     return one
 
 
-# Rule 69, a majority of answers
+# Prepare and Validate phases [rule 69]
 
 DECISIONS = {
     "b: an accepted value is proposed again": (
@@ -138,7 +138,7 @@ def test_e_something_committed_speaks_against_it() -> None:
 
 
 def test_e_an_owner_outside_the_quorum_would_have_had_to_vote() -> None:
-    assert validated(Conflict(4, 0, False), votes=1).value is NO_VALUE  # |R| = |Q| - e, and replica 4 is node 5
+    assert validated(Conflict(4, 0, False), votes=1).value is NO_VALUE  # |R| = |Q| - e, and replica 4 is node 5.
     assert validated(Conflict(4, 0, False), votes=2).phase is Phase.WAIT
     assert validated(Conflict(1, 0, False), votes=1).phase is Phase.WAIT
 
@@ -160,7 +160,7 @@ def test_waiting_ends_when_all_are_committed_with_it() -> None:
 def test_waiting_ends_when_another_waiter_had_too_many_votes() -> None:
     one = validated(Conflict(1, 0, False))
     assert not one.on_waiting((1, 0), 1)  # N - F - e = 1
-    assert not one.on_waiting((2, 0), 5)  # not one that speaks against it
+    assert not one.on_waiting((2, 0), 5)  # Not a blocker.
     assert one.on_waiting((1, 0), 2)
     assert one.value is NO_VALUE
 
@@ -185,7 +185,7 @@ def test_all_of_the_quorum_must_have_validated() -> None:
     assert one.on_validate_reply(ValidateReply(4, 0, 0, 1002, ()))
 
 
-# The acceptor, rules 62 to 67
+# Acceptor [rules 62-67]
 
 
 def test_the_first_answer_is_final() -> None:
@@ -262,12 +262,12 @@ WITH_IT = (0, -1, -1, -1, -1)
 
 
 def begin(one: Acceptor, deps: tuple = NO_DEPS, account: int = 1) -> None:
-    """Instance 1.0 is pre-accepted."""
+    """Pre-accept instance 1.0."""
     one.handle_pre_accept(PreAccept(2, 1, 0, deps, 1, body(account, client=2)))
 
 
 def commit(one: Acceptor, deps: tuple = NO_DEPS, value: bytes | None = None) -> None:
-    """Instance 1.0 is committed."""
+    """Commit instance 1.0."""
     one.handle_commit(Commit(2, 1, 0, deps, 1, body(client=2) if value is None else value))
 
 
@@ -292,7 +292,6 @@ def test_validate_reports_what_speaks_against_it(name: str) -> None:
 
 
 def test_what_was_validated_counts_as_begun() -> None:
-    """1. Replica 3 validates 0.0. 2. It validates 1.0, which interferes: now 0.0 speaks against it."""
     one = acceptor(3)
     one.handle_prepare(Prepare(4, 0, 0, 1004))
     one.handle_validate(Validate(4, 0, 0, 1004, NO_DEPS, 1, body()))
@@ -320,11 +319,11 @@ def test_below_a_blind_spot_nothing_is_said() -> None:
     assert one.handle_validate(Validate(4, 0, 9, 1004, NO_DEPS, 1, body())) is None
 
 
-# The published counter-example [Sutra 2020]
+# Counterexample to the original protocol [Sutra 2020]
 
 
 def recover(acceptors: dict[int, Acceptor], by: int, ballot: int, reached: tuple[int, ...]) -> Recovery:
-    """Node `by` prepares at `reached`, and decides what to propose."""
+    """Run the Prepare and Validate phases of a recovery against `recipients`."""
     one = Recovery(acceptors[by].grid.at(0, 0, 0), 1, ballot, NODES, NO_VALUE, 0, 100, 0)
     for node in reached:
         answer = acceptors[node].handle_prepare(Prepare(by, 0, 0, ballot))
@@ -342,7 +341,7 @@ def recover(acceptors: dict[int, Acceptor], by: int, ballot: int, reached: tuple
 
 
 def propose(acceptors: dict[int, Acceptor], one: Recovery, by: int, reached: tuple[int, ...]) -> set[int]:
-    """The Accepts of a recovery come to `reached`; returns who has voted."""
+    """Deliver a recovery's Accept to `recipients` and return the nodes that voted for it."""
     value = one.value
     assert value is not None
     votes = set()
@@ -354,13 +353,13 @@ def propose(acceptors: dict[int, Acceptor], one: Recovery, by: int, reached: tup
 
 
 def play_counter_example() -> None:
-    """One instance, no interfering commands, N = 5.
+    """Run Sutra's schedule, which needs only one instance on five replicas.
 
-    1. Owner 1 pre-accepts at 2 and 3, then falls silent.
-    2. Node 2 recovers with 2, 3, 4: it validates the commands, accepts them in ballot 1002, and nobody else hears.
-    3. Node 5 recovers with 1, 4, 5: the owner is there, so a no-op; 1, 4 and 5 accept it in ballot 1005: decided.
-    4. Node 3 recovers in ballot 2003 and reaches only node 2, which joins, and gives up.
-    5. Node 3 recovers in ballot 3003 with 2, 3, 4. Node 2 voted in 1002 and has joined 2003 since, node 4 in 1005.
+    1. The command leader, node 1, gets pre-accepts from 2 and 3 and then stalls.
+    2. Node 2 recovers with 2, 3 and 4 and validates the commands. Only node 2 accepts them, in ballot 1002.
+    3. Node 5 recovers with 1, 4 and 5. That includes the command leader, so they decide a no-op in ballot 1005.
+    4. Node 3 prepares ballot 2003, reaches only node 2 and gives up.
+    5. Node 3 recovers in ballot 3003 with 2, 3 and 4. Node 2 voted in 1002 but joined 2003, and node 4 voted in 1005.
     """
     acceptors = {node: acceptor(node) for node in NODES}
     owner = acceptors[1]
@@ -389,7 +388,7 @@ def test_an_old_vote_does_not_win_because_its_voter_has_joined_a_newer_ballot() 
 
 
 def test_with_one_ballot_variable_the_counter_example_decides_twice(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The defect of the original: the ballot that was joined takes the place of the ballot of the vote."""
+    """The original protocol reports the joined ballot instead of the ballot of the vote."""
     shipped = Acceptor.handle_prepare
 
     def with_one_variable(self: Acceptor, m: Prepare) -> object:

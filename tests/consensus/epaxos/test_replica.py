@@ -1,5 +1,4 @@
-"""Whole engines in a small world: paths, quorums, crashes, restarts, recoveries, and random histories. EA, EV and EX
-are checked after every step, LIV at the end (see `mini_cluster`)."""
+"""Tests of complete EPaxos engines in a `MiniCluster`, which also checks the protocol's invariants."""
 
 import msgspec
 import pytest
@@ -64,7 +63,7 @@ def test_conflicting_proposals_at_once_take_the_slow_path_once_or_twice_and_know
 
 
 def test_conflicting_proposals_one_after_the_other_both_take_the_fast_path() -> None:
-    """The course's first replay: two conflicting writes, at replicas 0 and 3 of five."""
+    """Course example 1: two conflicting writes, at replicas 0 and 3 of five."""
     cluster = warm(5)
     cluster.propose(1, cluster.command(7))
     cluster.deliver_all()
@@ -75,8 +74,7 @@ def test_conflicting_proposals_one_after_the_other_both_take_the_fast_path() -> 
 
 
 def test_news_of_what_is_settled_that_only_the_owner_has_leave_it_the_fast_path() -> None:
-    """Replica 3 knows that all have executed the first write, so its seq does not count there. Its peers have executed
-    it, too, but do not know that all have."""
+    """Only replica 3 knows that the first write is settled, but its peers have executed it and also ignore its seq."""
     cluster = warm(5)
     cluster.propose(1, cluster.command(7))
     cluster.deliver_all()
@@ -93,7 +91,7 @@ def test_news_of_what_is_settled_that_only_the_owner_has_leave_it_the_fast_path(
 
 
 def test_the_same_with_paused_commits_takes_the_slow_path() -> None:
-    """The second replay: replica 3 has not heard of the first write, its peers have."""
+    """Course example 2: replica 3 has not seen the first write, but its peers have."""
     cluster = warm(5)
     cluster.propose(1, cluster.command(7))
     cluster.deliver_all((PreAccept, PreAcceptReply))
@@ -104,7 +102,7 @@ def test_the_same_with_paused_commits_takes_the_slow_path() -> None:
 
 
 def test_a_read_waits_for_the_write_that_it_depends_on() -> None:
-    """The third replay: a write at replica 0, commits held, a read at 2. It is answered after the write's execution."""
+    """Course example 3: a read at replica 2 depends on a write at replica 0 whose Commit is delayed."""
     cluster = warm(5)
     cluster.propose(1, cluster.command(7))
     cluster.deliver_all((PreAccept, PreAcceptReply))
@@ -140,7 +138,6 @@ def test_without_thrift_all_are_asked() -> None:
 
 @pytest.mark.parametrize("n", [3, 5, 7])
 def test_a_replica_whose_connection_is_closed_is_not_asked(n: int) -> None:
-    """Another one is, and no time passes."""
     cluster = warm(n)
     cluster.machines[2].crash()
     cluster.propose(1, cluster.command(1))
@@ -152,7 +149,7 @@ def test_a_replica_whose_connection_is_closed_is_not_asked(n: int) -> None:
 @pytest.mark.parametrize("n", [3, 5, 7])
 @pytest.mark.parametrize("thrifty", [True, False], ids=["thrifty", "all"])
 def test_a_connection_that_closes_is_no_time_out(n: int, thrifty: bool) -> None:
-    """The PreAccept is on its way to a replica that dies: whoever is left is asked, or has said enough."""
+    """A recipient crashes while the PreAccept is in flight, and the remaining peers complete the quorum."""
     cluster = warm(n, settings=SETTINGS if thrifty else WIDE)
     cluster.propose(1, cluster.command(1))
     cluster.sync_all()
@@ -163,7 +160,7 @@ def test_a_connection_that_closes_is_no_time_out(n: int, thrifty: bool) -> None:
 
 
 def test_answers_that_differ_wait_for_no_replica_that_is_down() -> None:
-    """Without thrift all are asked. Two have answered, not alike; the fast path would need the third, which dies."""
+    """Two replicas disagree, so the fast path depends on the third, which then crashes."""
     cluster = warm(3, settings=WIDE)
     cluster.propose(1, cluster.command(7))
     cluster.propose(3, cluster.command(7))
@@ -178,7 +175,7 @@ def test_answers_that_differ_wait_for_no_replica_that_is_down() -> None:
 
 @pytest.mark.parametrize("n", [3, 5, 7])
 def test_a_chosen_replica_that_is_silent_costs_one_time_out(n: int) -> None:
-    """It has stopped, and no connection says so."""
+    """The peer stops without closing its connections."""
     cluster = warm(n)
     cluster.machines[2].engine = None
     cluster.propose(1, cluster.command(1))
@@ -192,7 +189,6 @@ def test_a_chosen_replica_that_is_silent_costs_one_time_out(n: int) -> None:
 
 
 def test_seven_replicas_do_not_commit_fast_with_four() -> None:
-    """Scenario 67: four equal answers, the owner's included, are a majority of seven and no fast quorum."""
     cluster = warm(7)
     for node in (5, 6, 7):
         cluster.machines[node].crash()
@@ -202,7 +198,7 @@ def test_seven_replicas_do_not_commit_fast_with_four() -> None:
 
 
 def test_an_own_disk_that_is_slow_is_no_silence_of_others() -> None:
-    """The PreAccept waits for it. Asking again would only send the same twice."""
+    """The PreAccept is still waiting for the local write, so a retransmission would only duplicate it."""
     cluster = warm(3)
     cluster.propose(1, cluster.command(1))
     cluster.machines[1].is_disk_stuck = True
@@ -230,7 +226,7 @@ def test_preaccepts_leave_and_votes_count_only_when_durable() -> None:
 
 
 def test_owner_dies_after_its_fast_commit_and_the_recovered_value_is_the_same() -> None:
-    """Scenario 56: nobody has heard the Commit, and the owner had executed (and answered)."""
+    """The command leader executes the instance and crashes before any peer receives the Commit."""
     cluster = warm(5)
     cluster.propose(1, cluster.command(1))
     cluster.deliver_all((PreAccept, PreAcceptReply))
@@ -245,7 +241,6 @@ def test_owner_dies_after_its_fast_commit_and_the_recovered_value_is_the_same() 
 
 
 def test_owner_restarts_after_its_fast_commit_and_does_not_deny_it() -> None:
-    """The owner is asked for its own instance after a restart. It must not look as if it had not committed."""
     cluster = warm(3)
     cluster.propose(1, cluster.command(1))
     cluster.deliver_all((PreAccept, PreAcceptReply))
@@ -258,7 +253,7 @@ def test_owner_restarts_after_its_fast_commit_and_does_not_deny_it() -> None:
 
 
 def test_owner_dies_after_one_preaccept_and_its_slot_becomes_free_for_all() -> None:
-    """Scenario 55. What was never decided may be done or not; afterwards everything goes on."""
+    """Either outcome is valid for the crashed leader's instance, but it must not block later commands."""
     cluster = warm(5)
     cluster.propose(1, cluster.command(1))
     cluster.sync_all()
@@ -271,7 +266,6 @@ def test_owner_dies_after_one_preaccept_and_its_slot_becomes_free_for_all() -> N
 
 
 def test_commands_of_an_instance_that_became_a_noop_are_proposed_again() -> None:
-    """Scenario 60: the owner was cut off, and the others have filled its slot."""
     cluster = warm(3)
     command = cluster.command(1)
     cluster.propose(1, command)
@@ -289,7 +283,7 @@ def test_commands_of_an_instance_that_became_a_noop_are_proposed_again() -> None
 
 
 def test_no_slot_is_used_twice_after_a_restart() -> None:
-    """Scenario 65: the owner restarts just after its PreAccept has left."""
+    """The command leader restarts immediately after sending its PreAccept."""
     cluster = warm(3)
     cluster.propose(1, cluster.command(1))
     cluster.machines[1].sync()
@@ -303,7 +297,7 @@ def test_no_slot_is_used_twice_after_a_restart() -> None:
 
 
 def test_a_slot_that_others_have_heard_of_before_a_crash_is_skipped() -> None:
-    """The instance was not durable, but a heartbeat had told of it, and it is recovered before the owner goes on."""
+    """A heartbeat announces a slot whose instance is then lost in a crash."""
     cluster = warm(3)
     cluster.propose(1, cluster.command(1))
     cluster.tick()
@@ -323,7 +317,7 @@ def test_a_slot_that_others_have_heard_of_before_a_crash_is_skipped() -> None:
 
 
 def test_what_a_replica_begins_as_soon_as_it_is_back_is_left_to_it() -> None:
-    """It serves clients once it has heard a majority. The others may not have heard it yet, and still suspect it."""
+    """A restarted replica can start serving while its peers still suspect it."""
     cluster = MiniCluster(3, 1, msgspec.structs.replace(SETTINGS, answer_ms=200))
     cluster.warm_up()
     cluster.machines[3].crash()
@@ -393,7 +387,7 @@ def test_a_replica_that_was_away_gets_what_it_missed() -> None:
 
 
 def test_a_laggard_asks_for_more_as_soon_as_an_answer_has_come(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An answer holds two decisions here, and a question few. The rest waits for no clock; nothing is sent twice."""
+    """Each reply is limited to two commits. Catch-up must finish without timers or duplicates."""
     monkeypatch.setattr(overdue, "EPAXOS_LOOK_AT_MAX", 4)
     cluster = warm(3, settings=msgspec.structs.replace(SETTINGS, limits=Limits(catch_up_bytes=100)))
     cluster.machines[3].crash()
@@ -427,7 +421,7 @@ def test_a_laggard_asks_another_one_when_no_answer_comes() -> None:
 
 
 def test_components_and_open_instances_stay_bounded_on_a_hot_key() -> None:
-    """Scenario 62: a hot key, an open load at every replica, in turns that are shorter than a round trip."""
+    """Every replica proposes writes to one key faster than they can commit."""
     cluster = warm(5)
     for _ in range(300):
         for node in cluster.nodes:
@@ -450,7 +444,6 @@ def test_components_and_open_instances_stay_bounded_on_a_hot_key() -> None:
 
 
 def test_prepares_of_two_recoverers_end_with_one_value() -> None:
-    """Scenario 57: competing ballots."""
     cluster = warm(5)
     cluster.propose(1, cluster.command(1))
     cluster.deliver_all((PreAccept,))
@@ -468,7 +461,6 @@ def test_prepares_of_two_recoverers_end_with_one_value() -> None:
 
 @pytest.mark.parametrize("seed", range(9))
 def test_random_histories(seed: int) -> None:
-    """Messages lost, repeated and reordered, crashes that lose what was not synced; then all faults end."""
     cluster = MiniCluster((3, 5, 7)[seed % 3], seed, SETTINGS if seed % 2 else WIDE)
     accounts = (3, 40)[seed // 3 % 2]
     for _ in range(700):
@@ -478,7 +470,7 @@ def test_random_histories(seed: int) -> None:
 
 
 def test_replicas_serve_as_soon_as_they_have_greeted_each_other() -> None:
-    """Not only with the next heartbeat: when an epoch begins, clients wait for it."""
+    """Clients are waiting when an epoch starts, so serving must not wait for the heartbeat timer."""
     cluster = MiniCluster(3)
     cluster.deliver_all()
     assert all(machine.engine and machine.engine.takes_commands for machine in cluster.machines.values())

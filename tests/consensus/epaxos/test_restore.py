@@ -1,4 +1,4 @@
-"""What a replica knows after a restart, and when it must not start."""
+"""Tests for EPaxos restarts, log corruption and snapshots."""
 
 from random import Random
 
@@ -31,7 +31,6 @@ VOTE = Cell(4, 0, 0, 1, 0, 0, (), 1, False, None, 0, 1, b"x").header
     ],
 )
 def test_a_replica_that_has_lost_what_it_answered_keeps_silent(lost: dict[str, object]) -> None:
-    """It only asks: nothing else leaves."""
     engine = make(**lost)
     for other in (2, 3):
         engine.on_link(other, LinkState.UP)
@@ -58,7 +57,7 @@ def test_lost_decisions_and_hints_do_no_harm() -> None:
 
 
 def test_the_silence_ends_when_all_have_executed_what_it_may_be_about() -> None:
-    """An instance that replica 1 had answered, and does not remember, is open until its owner goes on."""
+    """Replica 1 loses its votes while an instance of replica 2 is still uncommitted."""
     cluster = MiniCluster(3, 1)
     cluster.warm_up()
     cluster.propose(2, cluster.command(1))
@@ -104,13 +103,12 @@ def test_after_a_restart_everything_durable_is_executed_again() -> None:
 
 
 def test_truncation_keeps_what_the_snapshot_does_not_cover() -> None:
-    """A snapshot is taken with instances open; what the log loses then, the snapshot's part has."""
     cluster = settled()
     machine = cluster.machines[1]
     engine = machine.engine
     assert engine is not None
     cluster.propose(3, cluster.command(1))
-    cluster.deliver_all((PreAccept,))  # pre-accepted here, not committed
+    cluster.deliver_all((PreAccept,))  # Pre-accepted on replica 1, but not committed.
     part, position = engine.snapshot_part(), engine.adu
     cluster.propose(1, cluster.command(2))
     cluster.deliver_all((PreAccept, PreAcceptReply))

@@ -1,4 +1,4 @@
-"""Votes that could not be read back: the acceptor keeps silent about them until they no longer matter. [Rule 52]"""
+"""Tests that an acceptor abstains on corrupt votes until they are repaired. [rule 52]"""
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.multipaxos import Accept, Acceptor, Prepare
@@ -7,7 +7,7 @@ CANDIDATE, NODE = NodeId(2), NodeId(1)
 
 
 def forgetful() -> Acceptor:
-    """Has promised round 5 and cannot read its vote of slot 27."""
+    """Return an acceptor that has promised round 5 and has a corrupt vote in slot 27."""
     acceptor = Acceptor(NODE)
     acceptor.handle_accept(Accept(CANDIDATE, 26, 5, b"\x01"))
     acceptor.silent.add(27, 28)
@@ -33,8 +33,8 @@ def test_a_new_vote_in_the_slot_heals_it_because_it_is_the_newest() -> None:
 
 
 def test_a_decision_heals_it_but_the_acceptor_does_not_look_as_if_it_had_not_voted() -> None:
-    # 1. Slot 27 was chosen by this node and another one. 2. This node's vote rots; a peer tells it the decision.
-    # 3. A candidate that never voted in 27 prepares it. An empty promise would let it choose another value.
+    # This node helped to decide slot 27, lost its vote and then learned the decision from a peer. If it reported the
+    # slot as empty, a lagging candidate could choose a different value.
     acceptor = forgetful()
     acceptor.forget_loss(0, 28)
     promise = acceptor.handle_prepare(Prepare(CANDIDATE, 27, 6))

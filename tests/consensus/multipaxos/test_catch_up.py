@@ -1,4 +1,4 @@
-"""A node that lags: whom it asks, and how much it keeps meanwhile."""
+"""Tests for a lagging node's choice of catch-up source and its memory limit."""
 
 import random
 

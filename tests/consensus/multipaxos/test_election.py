@@ -1,4 +1,4 @@
-"""Who campaigns when: the sticky detector's order, and what does not make a node campaign."""
+"""Tests for `StickyElection`."""
 
 import random
 
@@ -57,7 +57,7 @@ def test_a_working_leader_is_one_that_is_heard_over_a_link_that_stands() -> None
 
 
 def test_who_lets_another_go_first_waits_for_it_but_only_once() -> None:
-    """A deaf node asks again and again; it must not keep the others from campaigning."""
+    """A candidate that cannot receive replies retries forever, and must not block other campaigns."""
     sticky = Sticky(NodeId(2), 3, 250, random.Random(1))
     sticky.follow(NodeId(3), 3003, 1000)
     sticky.lose(1000, ALL[:2])
@@ -72,7 +72,7 @@ def test_who_lets_another_go_first_waits_for_it_but_only_once() -> None:
 
 
 def test_who_has_made_way_before_it_noticed_the_loss_itself_still_waits() -> None:
-    """Found in the virtual lab: node 2 campaigned at once, and was deposed by node 1 that had said it would follow."""
+    """Regression test: a node granted a pre-vote and then deposed the winner with its own campaign."""
     sticky = Sticky(NodeId(1), 3, 250, random.Random(1))
     sticky.follow(NodeId(3), 3, 990)
     sticky.link_lost = True
@@ -80,7 +80,7 @@ def test_who_has_made_way_before_it_noticed_the_loss_itself_still_waits() -> Non
     sticky.lose(1004, ALL[:2])
     assert not sticky.is_due(1000 + YIELD_MS - 1)
     assert sticky.is_due(1000 + YIELD_MS)
-    sticky.make_way(1000 + YIELD_MS)  # it has done so for this leader
+    sticky.make_way(1000 + YIELD_MS)  # Ignored, because the node has already yielded once.
     assert sticky.is_due(1000 + YIELD_MS)
 
 

@@ -1,4 +1,4 @@
-"""Things that must go on: a lost Accept under steady load, and promises that stay small."""
+"""Tests that Multi-Paxos makes progress despite lost messages, lagging nodes and leader changes."""
 
 import random
 
@@ -39,7 +39,7 @@ def test_a_lost_accept_is_sent_again_although_later_slots_are_decided_all_the_ti
     rnd = engine.proposer.crnd
     engine.on_message(FOLLOWER, Promise(LEADER, FOLLOWER, rnd, ()))
     engine.on_propose(Batch(b"\x01", 1))
-    drain(engine)  # its Accept is lost everywhere
+    drain(engine)  # Drop the Accept for slot 0.
     again: list[Accept] = []
     for number in range(1, 60):
         engine.on_propose(Batch(b"\x02", 1))
@@ -66,7 +66,7 @@ def test_what_phase_1_binds_counts_as_open_so_that_promises_stay_small() -> None
 def test_a_candidate_that_is_many_bytes_behind_must_catch_up_first() -> None:
     engine = replica(FOLLOWER)
     engine.on_tick(0)
-    value = b"\xc5\xff\xff" + bytes(65535)  # one command of 64 KiB
+    value = b"\xc5\xff\xff" + bytes(65535)  # One 64 KiB command.
     for slot in range(40):
         engine.on_message(LEADER, CatchUpReply(LEADER, slot, 1, value, slot))
     drain(engine)
@@ -143,8 +143,8 @@ def test_what_phase_1_binds_is_proposed_again_in_few_runs() -> None:
 
 
 def test_bound_slots_that_were_decided_meanwhile_are_not_proposed_again() -> None:
-    # 1. alpha 1: slot 0 is proposed, 1 and 2 wait. 2. The node knows that 1 and 2 are decided: adu jumps over them.
-    # 3. Proposed again they would stay open for ever, and what is really open would wait behind them to be re-sent.
+    # With alpha 1, slots 1 and 2 are still queued when catch-up advances adu past them. If they were proposed, they
+    # would stay in flight forever and delay other retransmissions.
     engine = MultiPaxos(LEADER, [FOLLOWER, THIRD, LEADER], Settings(policy="lab", alpha=1), random.Random(1))
     engine.on_tick(0)
     drain(engine)
@@ -159,8 +159,8 @@ def test_bound_slots_that_were_decided_meanwhile_are_not_proposed_again() -> Non
 
 
 def test_a_run_longer_than_the_buffer_is_heard_when_it_is_the_next_one() -> None:
-    # 1. The old leader was ahead of everybody and died: what phase 1 binds is longer than what a learner buffers.
-    # 2. It is proposed as one run. 3. Ignoring its Learns for their end would leave it undecided for ever.
+    # Phase 1 can bind more slots than a learner buffers, and they are re-proposed as one run. Dropping its Learns would
+    # leave it undecided forever.
     engine = replica(FOLLOWER, limits=Limits(decisions_buffered=2))
     engine.on_message(LEADER, Accept(LEADER, 0, 1003, b"\x01\x02\x03\x04\x05\x06", 6))
     drain(engine)
@@ -207,8 +207,8 @@ def test_what_the_leader_says_is_decided_counts_whichever_message_is_faster(orde
 
 
 def test_an_accept_of_another_round_says_nothing_of_what_is_decided() -> None:
-    # 1. The old leader proposes one value and dies. 2. Another one is decided under the new leader, whose Accept is
-    # lost on the way here. 3. Its word that the slot is decided may not make the old value the decided one.
+    # The new leader decided a different value, and its Accept was lost. Its Decided message must not commit the old
+    # leader's proposal.
     engine = replica(FOLLOWER)
     engine.on_message(LEADER, Accept(LEADER, 0, 1003, b"\x01"))
     engine.on_message(THIRD, Decided(THIRD, 2002, 0))
@@ -238,7 +238,7 @@ def test_a_leader_says_once_at_the_next_tick_what_no_accept_has_said() -> None:
 def test_who_said_no_just_before_it_lost_its_leader_says_yes_without_being_asked_again(
     end: LinkState | Resign, after_ms: int, answers: list[bool]
 ) -> None:
-    # A busy node finds the question and the end of its leader's connection at once, and reads the question first.
+    # A busy node can process the pre-vote just before it notices that the leader's connection has closed.
     engine = replica(FOLLOWER)
     engine.on_tick(0)
     engine.on_message(LEADER, Accept(LEADER, 0, 3003, b"\x01", 1))

@@ -1,6 +1,6 @@
-"""The Multi-Paxos requirements, one by one: the lab's own cases, with its numbers.
+"""The course lab's Multi-Paxos test cases. The `l5_NN` prefixes are its requirement numbers.
 
-The roles are used alone here, as a student would. Values are plain bytes: a role never looks inside them.
+Most tests use the roles standalone, as a student would, with opaque bytes as values.
 """
 
 import random
@@ -45,7 +45,7 @@ def accepts(crnd: int, *values: tuple[int, bytes], node: int = 2) -> list[Accept
     return [Accept(n(node), slot, crnd, value) for slot, value in values]
 
 
-# ---- The proposer and promises
+# Proposer: promises
 
 
 def test_l5_25_a_promise_of_another_round_is_ignored() -> None:
@@ -97,7 +97,7 @@ PROMISE_CASES = [
 def test_l5_28_to_36_what_phase_1_binds(
     nodes: int, adu: int, reported: list[list[tuple[int, int, bytes]]], expected: list[tuple[int, bytes]]
 ) -> None:
-    """The accepts are in increasing, consecutive slot order, no-ops one run a hole."""
+    """The Accepts cover consecutive slots in order, with no-ops in the gaps."""
     proposer = Proposer(n(2), nodes, adu)
     proposer.increase_crnd(above=5)
     outputs = []
@@ -105,7 +105,7 @@ def test_l5_28_to_36_what_phase_1_binds(
     quorum = lists[-(nodes // 2 + 1) :]
     for sender, votes in enumerate(quorum):
         outputs.append(proposer.handle_promise(promise(sender, proposer.crnd, *votes)))
-        # The same promise once more changes nothing
+        # A duplicate has no effect.
         assert proposer.handle_promise(promise(sender, proposer.crnd, *votes)) is None
     assert outputs[:-1] == [None] * (len(quorum) - 1)
     got = outputs[-1]
@@ -142,7 +142,7 @@ def test_l5_38_a_promise_after_the_quorum_gives_no_second_output() -> None:
     assert proposer.handle_promise(promise(2, 2, (0, 1, V1))) is None
 
 
-# ---- The proposer's event loop
+# Proposer: event loop
 
 
 def leading_proposer(alpha: int = 1, *votes: tuple[int, int, bytes]) -> Proposer:
@@ -172,7 +172,7 @@ def engine(node: int = 3, policy: str = "lab", alpha: int = 1) -> MultiPaxos:
 
 
 def drain(replica: MultiPaxos) -> list[object]:
-    """Run one turn with a disk that is done at once; return what was sent."""
+    """Drain the engine, completing writes immediately, and return the messages sent."""
     sent: list[object] = []
     while True:
         out = replica.take_output()
@@ -245,7 +245,7 @@ def test_the_trusted_node_says_that_it_leads_when_it_has_won_a_round_of_its_own(
 
 
 def changes_of_leader(replica: MultiPaxos) -> list[LeaderChanged]:
-    """Those of one turn with a disk that is done at once."""
+    """Drain the engine, completing writes immediately, and return the `LeaderChanged` events."""
     told: list[LeaderChanged] = []
     while True:
         out = replica.take_output()
@@ -298,7 +298,7 @@ def test_l5_50_and_51_adu_stands_in_the_next_prepare() -> None:
     proposer = Proposer(n(2), 3)
     assert proposer.prepare() == Prepare(n(2), 0, 2)
     proposer.advance(7)
-    proposer.advance(5)  # never goes down
+    proposer.advance(5)  # Ignored, because adu never decreases.
     assert proposer.prepare() == Prepare(n(2), 8, 2)
 
 
@@ -308,7 +308,7 @@ def test_l5_53_a_decision_holds_value_and_slot() -> None:
     assert learner.handle_learn(Learn(n(1), 4, 1, V1)) == [Decision(V1, 4, 1, 1)]
 
 
-# ---- The acceptor
+# Acceptor
 
 
 def test_l5_05_and_55_a_prepare_below_what_a_prepare_or_accept_has_shown_is_ignored() -> None:
@@ -361,7 +361,7 @@ def test_l5_18_promises_are_sorted_and_tell_the_newest_vote_of_every_slot(
     assert told == sorted((slot, vote) for slot, vote in newest.items() if slot >= start)
 
 
-# ---- The learner
+# Learner
 
 
 @pytest.mark.parametrize(("nodes", "quorum"), [(3, 2), (5, 3)])
@@ -404,7 +404,7 @@ def test_l5_62_learns_in_any_order_decide_each_slot_exactly_once(nodes: int, dat
     assert sorted(decided) == list(range(6))
 
 
-# ---- Server-side rows that concern the engine
+# Server requirements that involve the engine
 
 
 def test_l5_13_to_16_and_52_a_conversation_of_the_three_roles_alone() -> None:
@@ -429,7 +429,7 @@ def test_l5_13_to_16_and_52_a_conversation_of_the_three_roles_alone() -> None:
 
 
 def deliver(replicas: dict[int, MultiPaxos]) -> None:
-    """One message delay: all that is to be said is said and heard. The disks are done at once."""
+    """Simulate one message delay by completing all writes and delivering all pending messages."""
     heard: list[tuple[NodeId, NodeId, object]] = []
     for node, replica in replicas.items():
         while True:
@@ -447,14 +447,14 @@ def test_l5_03_a_value_is_decided_after_two_message_delays() -> None:
     replicas = {node: engine(node) for node in (1, 2, 3)}
     for replica in replicas.values():
         replica.on_tick(0)
-    for _ in range(10):  # phase 1
+    for _ in range(10):  # Phase 1.
         deliver(replicas)
     leader = replicas[3]
     for slot in range(3):
         leader.on_propose(Batch(V1, 1))
-        deliver(replicas)  # accept
+        deliver(replicas)  # Accept.
         assert leader.adu == slot - 1
-        deliver(replicas)  # learn
+        deliver(replicas)  # Learn.
         assert leader.adu == slot
 
 
@@ -480,7 +480,7 @@ def test_l5_76_and_77_decisions_above_a_hole_wait_and_follow_at_once_without_rec
     assert [run.slot for run in runs] == list(range(count))
 
 
-# ---- Detectors
+# Detectors
 
 
 def test_l5_66_the_failure_detector_suspects_restores_and_lengthens_its_delay() -> None:
@@ -488,7 +488,7 @@ def test_l5_66_the_failure_detector_suspects_restores_and_lengthens_its_delay() 
     detector.start(0)
     detector.on_reply(n(2), 90)
     assert [s.node for s in detector.check(150)] == [3]
-    assert detector.check(160) == []  # said once
+    assert detector.check(160) == []  # A suspicion is reported only once.
     restored = detector.on_reply(n(3), 200)
     assert restored is not None
     assert (restored.node, restored.delay_ms) == (3, 150)

@@ -1,4 +1,4 @@
-"""Who is asked at once, and that the others get everything all the same."""
+"""Tests for thrifty replication in Multi-Paxos."""
 
 import random
 from collections.abc import Iterator
@@ -16,9 +16,9 @@ LEADER = NodeId(9)
 
 
 class Leader:
-    """An engine that leads `nodes` nodes, fed by hand."""
+    """A manually driven engine that has been elected leader of a cluster of size `nodes`."""
 
-    def __init__(self, nodes: int, settings: Settings = Settings()) -> None:  # noqa: B008  # frozen
+    def __init__(self, nodes: int, settings: Settings = Settings()) -> None:  # noqa: B008
         self.engine = MultiPaxos(LEADER, [*map(NodeId, range(1, nodes)), LEADER], settings, random.Random(1))
         self.others = self.engine.others
         self.ticks = 0
@@ -44,7 +44,7 @@ class Leader:
             self.engine.on_persisted(out.write_no)
 
     def accepts(self) -> list[tuple[tuple[NodeId, ...], int, int]]:
-        """(receivers, slot, count) of each Accept since the last call."""
+        """Return the `(receivers, slot, count)` of each Accept sent since the last call."""
         return [(nodes, m.slot, m.count) for nodes, m in self.sends() if isinstance(m, Accept)]
 
     def tick(self) -> None:
@@ -64,7 +64,7 @@ def test_those_who_answer_first_are_asked_until_the_spares_are_told(nodes: int, 
     leader = Leader(nodes)
     everybody, spares = leader.others, tuple(node for node in leader.others if node not in quick)
     assert leader.propose() == [(everybody, 0, 1)]
-    assert leader.propose() == [(everybody, 1, 1)]  # nobody has answered yet
+    assert leader.propose() == [(everybody, 1, 1)]  # No peer has replied yet.
     for node in quick:
         leader.vote(node, 0)
     for slot in (2, 3, 4):
@@ -76,7 +76,7 @@ def test_those_who_answer_first_are_asked_until_the_spares_are_told(nodes: int, 
     assert leader.engine.adu == 4
     leader.tick()
     assert leader.accepts() == []
-    leader.tick()  # nothing more has come since
+    leader.tick()  # An idle tick triggers the flush.
     assert leader.accepts() == [(spares, 2, 3)]
     assert leader.propose() == [(everybody, 5, 1)]
 
@@ -102,7 +102,7 @@ def test_when_the_spares_are_told() -> None:
     spares = Spares((NodeId(1), NodeId(2)), 1, 1000)
 
     def tick(newest: int, adu: int) -> bool:
-        """Propose up to slot `newest`, decide up to `adu`; whether the next tick tells the spares."""
+        """Propose `last_slot`, tick with the given `adu`, and return whether that caused a flush."""
         spares.propose(Accept(LEADER, newest, 9, b"\x01"))
         is_due = spares.is_due(adu)
         if is_due:
@@ -111,8 +111,8 @@ def test_when_the_spares_are_told() -> None:
 
     assert [n for n in range(1, 13) if tick(10 * n, 10 * n - 1)] == [5, 10]
     spares.take(119)
-    assert [tick(130, 129), tick(140, 129)] == [False, True]  # what was open at a tick still is at the next one
-    assert [tick(150, 149), spares.is_due(150)] == [False, True]  # nothing has come since
+    assert [tick(130, 129), tick(140, 129)] == [False, True]  # A slot stays undecided for a whole tick.
+    assert [tick(150, 149), spares.is_due(150)] == [False, True]  # Nothing new is proposed.
 
 
 def test_heartbeats_never_say_more_than_the_spares_have_been_told() -> None:

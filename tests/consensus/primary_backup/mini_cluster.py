@@ -1,8 +1,7 @@
-"""A few replicas with lossy links and disks that lose what was not written, driven by one source of randomness.
+"""A deterministic in-memory primary-backup cluster with lossy links and crashes that drop unsynced writes.
 
-Smaller than the simulator and without clients, clocks and sessions: the engine alone, with every message, write and
-crash in the test's hands. It watches what no engine can see by itself: that all nodes give out one line of commands,
-and that what the primary has given out stays in it.
+Unlike the simulator, it runs only the engines, and the test controls every message, write and crash. It checks that all
+nodes commit the same sequence of commands.
 """
 
 import random
@@ -21,7 +20,7 @@ SETTINGS = Settings(
 
 
 class Machine:
-    """One node: its engine while it runs, and what its disk holds."""
+    """A node's simulated disk, and its engine while it is running."""
 
     def __init__(self, node: NodeId) -> None:
         self.node = node
@@ -36,7 +35,7 @@ class Machine:
 
 
 class World:
-    """All machines, and the messages under way."""
+    """The nodes of a cluster and the messages in flight between them."""
 
     def __init__(self, nodes: int, seed: int = 0, settings: Settings = SETTINGS) -> None:
         self.ids = [NodeId(number) for number in range(1, nodes + 1)]
@@ -45,12 +44,12 @@ class World:
         self.machines = {node: Machine(node) for node in self.ids}
         self.under_way: list[tuple[NodeId, NodeId, Any]] = []
         self.line: list[bytes] = []
-        """Every command that any node gave out, by slot."""
+        """The commands committed by any node, indexed by slot."""
         self.answered = 0
-        """Slots that a primary gave out: its clients have their answers."""
+        """The number of slots that a primary has delivered, and therefore acknowledged to clients."""
         self.cut: set[tuple[NodeId, NodeId]] = set()
         self.is_lost: Callable[[NodeId, Any], bool] | None = None
-        """Whether this message to this receiver is lost."""
+        """An optional predicate on `(receiver, message)` that selects messages to drop."""
         self.seen: list[tuple[NodeId, NodeId, Any]] = []
         self.number = 0
         for node in self.ids:
@@ -63,19 +62,19 @@ class World:
 
     @property
     def running(self) -> list[NodeId]:
-        """Nodes with an engine."""
+        """The IDs of the running nodes."""
         return [node for node in self.ids if self.machines[node].engine is not None]
 
     @property
     def primary(self) -> PrimaryBackup | None:
-        """The one that serves in the highest epoch."""
+        """The active primary with the highest view number, or None."""
         serving = [self[node] for node in self.running if self[node].takes_commands]
         return max(serving, key=lambda engine: engine.round) if serving else None
 
     # Faults
 
     def start(self, node: NodeId) -> None:
-        """Start a node from its disk. Records that have rotted are known by their headers only."""
+        """Start a node from its disk, recovering only the headers of corrupt records."""
         machine = self.machines[node]
         readable = [record for index, record in enumerate(machine.durable) if index not in machine.rotten]
         lost = [machine.durable[index].header for index in sorted(machine.rotten)]
@@ -88,7 +87,7 @@ class World:
         self.settle()
 
     def kill(self, node: int) -> None:
-        """End a process: what is not written is lost, and so is what is on its way to it. The others notice at once."""
+        """Crash a node, dropping its pending writes and inbound messages. Its peers notice immediately."""
         machine = self.machines[NodeId(node)]
         machine.engine = None
         machine.writes.clear()
@@ -100,13 +99,13 @@ class World:
         self.settle()
 
     def isolate(self, node: int) -> None:
-        """Cut a node off. Nobody is told."""
+        """Partition a node from its peers without reporting any link change."""
         for other in self.ids:
             self.cut |= {(NodeId(node), other), (other, NodeId(node))}
         self.under_way = [item for item in self.under_way if (item[0], item[1]) not in self.cut]
 
     def heal(self) -> None:
-        """The network is whole again."""
+        """Remove all partitions."""
         self.cut.clear()
         for node in self.running:
             for other in self.running:
@@ -116,7 +115,7 @@ class World:
     # Steps
 
     def collect(self, node: NodeId) -> None:
-        """Do what an engine wants done, except for the disk, which takes its time."""
+        """Process an engine's output, leaving its writes pending."""
         machine = self.machines[node]
         engine = machine.engine
         if engine is None:
@@ -148,7 +147,7 @@ class World:
                 self.under_way.append((node, receiver, message))
 
     def write(self, node: NodeId) -> None:
-        """The oldest write of a node is durable."""
+        """Make a node's oldest pending write durable."""
         machine = self.machines[node]
         if machine.engine is None or not machine.writes:
             return
@@ -161,7 +160,7 @@ class World:
         self.collect(node)
 
     def deliver(self, index: int, *, keep: bool = False) -> None:
-        """One message arrives; it may come again later."""
+        """Deliver one message. With `keep`, leave a duplicate in flight."""
         src, dst, message = self.under_way[index] if keep else self.under_way.pop(index)
         engine = self.machines[dst].engine
         if engine is not None:
@@ -169,7 +168,7 @@ class World:
             self.collect(dst)
 
     def tick(self, node: NodeId, step_ms: int = 20) -> None:
-        """Time goes on for one node."""
+        """Advance one node's clock."""
         machine = self.machines[node]
         if machine.engine is not None:
             machine.clock_ms += step_ms
@@ -177,7 +176,7 @@ class World:
             self.collect(node)
 
     def propose(self, node: int, count: int = 1) -> list[bytes]:
-        """A client of `node` asks for something."""
+        """Propose `count` unique commands at `node` and return them."""
         bodies = []
         for _ in range(count):
             self.number += 1
@@ -187,7 +186,7 @@ class World:
         return bodies
 
     def settle(self) -> None:
-        """Everything that needs no time: messages in order, writes at once."""
+        """Deliver all messages in order and complete all writes, without advancing time."""
         for node in self.running:
             self.collect(node)
         while self.under_way or any(self.machines[node].writes for node in self.running):
@@ -197,14 +196,14 @@ class World:
                 self.write(node)
 
     def run(self, milliseconds: int) -> None:
-        """Calm weather."""
+        """Advance time without injecting new faults."""
         for _ in range(0, milliseconds, 20):
             for node in self.running:
                 self.tick(node)
             self.settle()
 
     def run_until(self, is_done: Callable[[], bool], limit_ms: int = 20_000) -> None:
-        """Calm weather until something holds."""
+        """Advance time until `is_done` returns True, and fail after `limit_ms`."""
         for _ in range(0, limit_ms, 20):
             if is_done():
                 return
@@ -212,7 +211,7 @@ class World:
         raise AssertionError("it never came to that")
 
     def is_level(self) -> bool:
-        """All run, all are in the view, and all have everything."""
+        """Return whether all nodes are in the view and agree on the primary and commit point."""
         primary = self.primary
         return (
             primary is not None

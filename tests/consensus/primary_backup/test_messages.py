@@ -1,6 +1,6 @@
-"""Golden bytes: what primary-backup writes and sends today can be read by what is written tomorrow.
+"""Golden encodings of primary-backup records and messages.
 
-A change here is a change of the log format or of the protocol: it needs a new number there.
+Changing one requires a new log format or protocol version.
 """
 
 from typing import Any, get_args
@@ -81,6 +81,6 @@ def test_change_of_the_view() -> None:
 
 def test_no_message_is_missing_here() -> None:
     assert {type(parameters.values[0]) for parameters in MESSAGES} == set(get_args(Message)) - {
-        CatchUpRequest,  # see test_peer_bytes
+        CatchUpRequest,  # Covered by test_message_encoding.py.
         CatchUpReply,
     }

@@ -1,4 +1,4 @@
-"""Mode no-partitions: one living node suffices, as long as a silent node is a dead node; and what happens otherwise."""
+"""Tests for no-partitions mode, which survives with one live node but splits under a partition."""
 
 import msgspec
 import pytest
@@ -70,7 +70,7 @@ def test_whoever_returns_joins_at_the_end_of_the_queue_with_the_whole_state() ->
 
 
 def test_after_all_have_died_the_last_one_must_be_heard_first() -> None:
-    """1. Node 1 dies, node 2 goes on alone. 2. Node 2 dies. 3. Node 1 comes back and does not know. It waits."""
+    """Node 2 commits alone after node 1 crashes, so node 1 must not resume without it."""
     cluster = world(2)
     cluster.kill(1)
     cluster.run_until(lambda: cluster.primary is cluster[2])
@@ -99,7 +99,6 @@ def test_all_die_at_once_and_come_back() -> None:
 
 
 def test_the_split_two_primaries_answer_and_one_of_them_is_wrong() -> None:
-    """The teaching run: the network fails instead of a node."""
     cluster = world()
     cluster.isolate(1)
     cluster.run(2000)
@@ -110,7 +109,7 @@ def test_the_split_two_primaries_answer_and_one_of_them_is_wrong() -> None:
     assert cluster[1].round != cluster[2].round
     cluster.propose(2, 2)
     cluster.settle()
-    line, cluster.line = cluster.line, cluster.line[:0]  # the other side's line
+    line, cluster.line = cluster.line, cluster.line[:0]  # Track node 1's history separately.
     cluster.propose(1, 1)
     cluster.settle()
     assert cluster[1].adu == 0, "node 1 has answered its client"

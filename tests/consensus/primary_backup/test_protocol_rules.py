@@ -1,4 +1,4 @@
-"""The rules of primary-backup replication, one by one. Numbers in brackets are those of the protocol rules."""
+"""Unit tests for the primary-backup components. Citations refer to `docs/protocol-rules.md`."""
 
 from typing import Any
 
@@ -37,11 +37,11 @@ ONE, TWO, THREE, FOUR = map(NodeId, (1, 2, 3, 4))
 
 
 def command(number: int) -> bytes:
-    """One command of one byte."""
+    """Return a one-byte command."""
     return bytes([number])
 
 
-# Views: who is primary, the queue and the epoch are one decision [82]
+# Views [rule 82]
 
 
 def decided(*changes: ViewChange) -> ViewRegister:
@@ -90,7 +90,7 @@ def test_what_is_no_change_changes_nothing(body: bytes) -> None:
     assert register.view == first_view([ONE, TWO, THREE])
 
 
-# The primary commits what everybody has [80]
+# Commit point [rule 80]
 
 
 def primary(*members: NodeId) -> Primary:
@@ -133,7 +133,7 @@ def test_who_was_asked_for_as_a_member_cannot_be_let_go_any_more() -> None:
     assert part.joining == {THREE}
 
 
-# What a backup holds
+# Replica log
 
 
 def test_a_higher_epoch_replaces_what_a_lower_one_gave() -> None:
@@ -189,7 +189,7 @@ def test_what_has_rotted_is_known_again_when_a_primary_gives_it_or_when_it_is_vo
     )
 )
 def test_runs_hold_what_slot_by_slot_would(puts: list[tuple[int, int, int, bool]]) -> None:
-    """Against the obvious way: one entry a slot. The epoch of what comes never falls, as at a backup."""
+    """As on a real backup, the view numbers of successive entries never decrease."""
     log, slots = HeldLog(), {}
     epoch = 0
     for slot, count, step, is_new in puts:
@@ -224,7 +224,7 @@ def state(entries: list[LogRecord], lost: list[Header] | None = None, snapshot: 
 
 
 def text(log: HeldLog) -> str:
-    """The commands from the first slot to the end."""
+    """Return the log's contiguous commands as a string."""
     return b"".join(entry.body for entry in log.between(log.first, log.end + 1, 10_000)).decode()
 
 
@@ -304,7 +304,7 @@ def test_headers_about_views_are_no_headers_of_slots(slot: int, count: int, rnd:
     assert not is_about_views(Header(slot, count, rnd))
 
 
-# The small parts
+# Other components
 
 
 def test_the_intake_gives_runs_that_fit() -> None:
@@ -341,4 +341,5 @@ def test_tags_are_those_of_this_engine_and_different() -> None:
     kinds = msgspec.inspect.type_info(Message).types  # type: ignore[attr-defined]
     tags = [kind.tag for kind in kinds]
     assert len(set(tags)) == len(tags)
-    assert all(70 <= tag <= 99 for tag in tags if tag not in (10, 11))  # catching up is the same with Multi-Paxos
+    # The catch-up messages are shared with Multi-Paxos.
+    assert all(70 <= tag <= 99 for tag in tags if tag not in (10, 11))

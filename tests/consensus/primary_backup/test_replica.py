@@ -1,4 +1,4 @@
-"""Whole stories with a few replicas: who serves, who takes over, who is waited for, and what nobody may do."""
+"""Tests of complete primary-backup engines: replication, failover, rejoining and corruption."""
 
 import random
 
@@ -25,7 +25,7 @@ def world(nodes: int = 3, limits: Limits = LIMITS) -> World:
 
 
 def kill_all(cluster: World) -> None:
-    """Power loss: nobody notices anything."""
+    """Simulate a cluster-wide power loss."""
     for machine in cluster.machines.values():
         machine.engine = None
         machine.writes.clear()
@@ -53,14 +53,14 @@ def test_a_backup_that_connects_late_is_sent_at_once_what_it_has_missed(has_ente
     cluster.cut.clear()
     cluster[1].on_link(late, LinkState.UP)
     cluster.collect(NodeId(1))
-    cluster.settle()  # no time passes
+    cluster.settle()  # Time does not advance.
     assert command in cluster.line
 
 
 def test_nothing_is_committed_before_every_backup_has_it() -> None:
     cluster = world()
     cluster.propose(1)
-    while cluster.under_way:  # the backups get it, and write it, but for node 3
+    while cluster.under_way:  # Complete the writes on all nodes except node 3.
         cluster.deliver(0)
         cluster.write(NodeId(1))
         cluster.write(NodeId(2))
@@ -117,7 +117,7 @@ def test_a_dead_backup_is_waited_for_until_a_majority_has_agreed_to_go_on_withou
 
 
 def test_a_primary_that_is_cut_off_answers_nobody_and_the_head_of_the_queue_takes_over() -> None:
-    """Scenario 71. One line of commands; the other side learns that it was deposed. [82]"""
+    """Only the majority side commits, and the old primary rejoins as a backup. [rule 82]"""
     cluster = world()
     cluster.isolate(1)
     cluster.propose(1, 2)
@@ -135,7 +135,7 @@ def test_a_primary_that_is_cut_off_answers_nobody_and_the_head_of_the_queue_take
 
 
 def test_a_primary_whose_stream_broke_is_refused_by_its_epoch() -> None:
-    """Scenario 72: the others have another view while it lives on. [82]"""
+    """The backups change the view while the old primary is still running. [rule 82]"""
     cluster = world()
     old = cluster[1].round
     for node in (2, 3):
@@ -156,7 +156,7 @@ def test_a_primary_whose_stream_broke_is_refused_by_its_epoch() -> None:
 
 @pytest.mark.parametrize("reached", [(), (2,), (3,), (2, 3)], ids=lambda nodes: f"nodes {nodes} have it")
 def test_a_primary_that_dies_while_it_sends(reached: tuple[int, ...]) -> None:
-    """Scenario 70: whoever is next completes what it has; what it does not have is gone everywhere."""
+    """The update is committed if the successor has it, and is discarded everywhere otherwise."""
     cluster = world()
     asked = cluster.propose(1, 2)
     cluster.under_way = [item for item in cluster.under_way if item[1] in reached]
@@ -177,7 +177,7 @@ def test_a_primary_that_dies_while_it_sends(reached: tuple[int, ...]) -> None:
 
 
 def text(engine: PrimaryBackup) -> list[bytes]:
-    """All commands that a node holds."""
+    """Return all commands in a node's log."""
     log = engine.log
     return [value for entry in log.entries for value in split_run(entry.body, entry.count)]
 
@@ -203,7 +203,7 @@ def test_an_answered_command_survives_the_death_of_everybody_but_one_after_the_o
 
 @pytest.mark.parametrize("dead", [1, 2], ids=["the primary", "its only backup"])
 def test_nothing_is_answered_that_only_one_disk_has(dead: int) -> None:
-    """One of a view of two dies while the third node catches up. The other one waits, so its disk may be lost. [82]"""
+    """One of two view members crashes while the third node is lagging, so the survivor must wait. [rule 82]"""
     cluster, left, late = world(), 3 - dead, NodeId(3)
     cluster.kill(late)
     cluster.propose(1, 3)
@@ -215,7 +215,7 @@ def test_nothing_is_answered_that_only_one_disk_has(dead: int) -> None:
     cluster.propose(left)
     cluster.run(2000)
     assert cluster.answered == 3
-    cluster.kill(left)  # for ever
+    cluster.kill(left)  # This node never returns.
     cluster.is_lost = None
     cluster.start(NodeId(dead))
     cluster.run_until(lambda: cluster[dead].takes_commands)
@@ -250,7 +250,7 @@ def test_everybody_dies_and_comes_back_from_disk() -> None:
 
 
 def test_a_primary_that_comes_back_opens_a_new_epoch_before_it_serves() -> None:
-    """Else a view that it had asked for before, with a node that nobody waits for any more, could come true."""
+    """Otherwise, an earlier request could still add a member that the primary no longer waits for."""
     cluster = world()
     epoch = cluster[1].round
     kill_all(cluster)
@@ -289,7 +289,7 @@ def test_a_node_joins_an_idle_view_though_its_acknowledgements_were_lost(first_l
 
 
 def test_while_a_node_joins_nothing_is_committed_that_it_lacks() -> None:
-    """The view with it may be decided at any moment from the time at which it is asked for."""
+    """The view that includes the node can be decided at any time after it is requested."""
     cluster = world()
     cluster.kill(3)
     cluster.run_until(lambda: cluster[1].view.members == (1, 2))
@@ -310,14 +310,14 @@ def test_while_a_node_joins_nothing_is_committed_that_it_lacks() -> None:
     cluster.propose(1)
     for _ in range(5):
         cluster.settle()
-    if cluster[1].primary is primary:  # the view is not decided yet
+    if cluster[1].primary is primary:  # The new view is not decided yet.
         assert cluster[1].adu == -1
     cluster.run_until(lambda: cluster[1].adu == 0)
     assert cluster[1].view.members == (1, 2)
 
 
 def test_a_deaf_node_deposes_nobody() -> None:
-    """Scenario 10: it hears nobody and thinks that all are gone; but it asks for a view only if a majority answers."""
+    """The backup suspects all of its peers, but cannot win a pre-vote."""
     cluster = world()
     for other in (1, 3):
         cluster.cut.add((NodeId(other), NodeId(2)))
@@ -344,7 +344,7 @@ def test_resigning_hands_over_to_the_head_of_the_queue() -> None:
 
 
 def test_a_hand_over_needs_no_time_out_if_the_heir_hears_of_it_first() -> None:
-    """The others still follow the old primary when they are asked. They answer again when it has resigned."""
+    """The other backups deny the pre-vote at first, and grant it when the Resign arrives."""
     cluster = world(5)
     cluster[1].resign("asked")
     cluster.collect(NodeId(1))
@@ -399,7 +399,7 @@ def test_a_backup_whose_disk_hangs_is_not_waited_for() -> None:
 
 
 def test_a_joining_node_whose_disk_hangs_is_not_waited_for() -> None:
-    """It had nearly everything, so nothing is committed without it. But it never gets far enough for a view."""
+    """The node gets far enough to be required for commits, but not far enough to enter the view."""
     cluster, hung = world(), NodeId(3)
     cluster.kill(hung)
     cluster.propose(1, JOIN_SLOTS + 10)
@@ -418,7 +418,7 @@ def test_a_joining_node_whose_disk_hangs_is_not_waited_for() -> None:
 
 
 def settle_without(cluster: World, hung: NodeId) -> None:
-    """Messages and writes, except those of one disk."""
+    """Deliver all messages and complete all writes except those of node `hung`."""
     while cluster.under_way or any(cluster.machines[node].writes for node in cluster.ids if node != hung):
         while cluster.under_way:
             cluster.deliver(0)
@@ -449,7 +449,7 @@ def test_a_node_that_has_lost_what_it_held_does_not_take_over_and_is_healed_by_t
 
 
 def restart_without_last_view(cluster: World, node: NodeId) -> None:
-    """The record of the last view that it has entered has rotted."""
+    """Restart a node after corrupting its last `ViewEnteredRecord`."""
     machine = cluster.machines[node]
     machine.engine = None
     machine.rotten = {max(index for index, record in enumerate(machine.durable) if isinstance(record, Entered))}
@@ -495,7 +495,7 @@ def test_the_log_is_truncated_and_a_node_that_is_too_far_behind_is_offered_a_sna
     cluster.propose(1, 8)
     cluster.run(40)
     engine = cluster[1]
-    engine.log.drop_below(5)  # as after a snapshot that is far ahead
+    engine.log.drop_below(5)  # Simulate compaction after a snapshot.
     cluster[2].log.drop_below(5)
     cluster.start(NodeId(3))
     wanted: list[NodeId] = []
@@ -557,7 +557,6 @@ def test_only_a_change_of_the_primary_is_a_change_of_the_leader() -> None:
 
 
 def test_one_slot_at_a_time() -> None:
-    """`alpha: 1`, the lab's rule."""
     cluster = World(3, settings=msgspec.structs.replace(SETTINGS, alpha=1))
     cluster.run_until(cluster.is_level)
     cluster.seen.clear()
@@ -636,8 +635,11 @@ def test_views_that_come_and_go_for_days_are_summed_up(monkeypatch: pytest.Monke
 
 
 def test_who_joins_has_also_what_the_primary_before_may_have_committed() -> None:
-    """1. Node 1 commits with nodes 2 and 3, and dies. 2. Node 2 has it, and does not know that it is committed. 3. It
-    may not take node 4 into its view before node 4 has it: node 4 could be the next primary."""
+    """A new primary must not admit a node that lacks slots which the old primary may have committed.
+
+    Node 1 commits with nodes 2 and 3 and crashes before announcing the commit. Node 4 could become the next primary, so
+    it needs those slots before it joins.
+    """
     cluster = world(5)
     cluster.kill(5)
     cluster.kill(4)

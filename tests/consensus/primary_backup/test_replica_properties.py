@@ -1,4 +1,4 @@
-"""Primary-backup under random delivery, crashes and restarts: one line of commands, and no answered one is lost."""
+"""Property tests for agreement and durability of primary-backup under random delivery, crashes and restarts."""
 
 import random
 
@@ -10,7 +10,7 @@ from tests.consensus.primary_backup.mini_cluster import World  # type: ignore[im
 
 
 def storm(world: World, rng: random.Random, steps: int) -> None:
-    """Anything that may happen, in any order; mostly what keeps a cluster going, or nothing would be at stake."""
+    """Run random events and faults, weighted so that the cluster still makes progress."""
     for _ in range(steps):
         chance = rng.random()
         node = rng.choice(world.ids)
@@ -41,7 +41,7 @@ def storm(world: World, rng: random.Random, steps: int) -> None:
 
 
 def kill_quietly(world: World, node: int) -> None:
-    """A crash of which the others hear sometime."""
+    """Crash a node without reporting a link change to its peers."""
     machine = world.machines[world.ids[node - 1]]
     machine.engine = None
     machine.writes.clear()
@@ -50,14 +50,14 @@ def kill_quietly(world: World, node: int) -> None:
 
 
 def start_quietly(world: World, node: int) -> None:
-    """A start without waiting for anything."""
+    """Start a node without delivering messages or completing writes."""
     settle, world.settle = world.settle, lambda: None  # type: ignore[method-assign]
     world.start(world.ids[node - 1])
     world.settle = settle  # type: ignore[method-assign]
 
 
 def finish(world: World) -> None:
-    """All faults end: everybody must be level, and the answered commands in everybody's line."""
+    """End all faults, then check that the cluster converges, retains acknowledged commands and can commit."""
     for node in world.ids:
         if node not in world.running:
             start_quietly(world, node)
@@ -85,7 +85,7 @@ def test_one_line_and_nothing_answered_is_lost(nodes: int, seed: int) -> None:
 @settings(max_examples=8)
 @given(seed=st.integers(0, 2**32))
 def test_rot_on_one_disk_never_makes_a_second_line(nodes: int, seed: int) -> None:
-    """It may stop the cluster, where nobody else has what has rotted; it must not make anybody forget or invent."""
+    """Corruption may make the cluster unavailable, but must never lose or change a committed command."""
     world = World(nodes, seed)
     rng = random.Random(seed)
     victim = rng.choice(world.ids)

@@ -1,4 +1,4 @@
-"""Demo, soak and failover on real processes, smaller than people run them."""
+"""End-to-end tests of scaled-down demo, soak and failover runs."""
 
 import asyncio
 import json
@@ -103,7 +103,7 @@ SABOTAGE = [
             from paxos_twisted.statemachine.sessions import Sessions
             Sessions.find = lambda self, command: None
         """,
-        ("--kind", "kill leader", "--rounds", 60),  # until a client repeats what was done
+        ("--kind", "kill leader", "--rounds", 60),  # Enough rounds for a client to retry an applied command.
         id="nodes that execute a repeated transaction again",
     ),
     pytest.param(
@@ -128,7 +128,7 @@ SABOTAGE = [
 def test_a_soak_finds_what_is_wrong_and_keeps_the_evidence(
     tmp_path: Path, patch: str, faults: tuple[object, ...]
 ) -> None:
-    """The nodes are sabotaged through a module that Python imports before anything else."""
+    """The bug is injected through `sitecustomize`, which Python imports at startup."""
     (tmp_path / "sitecustomize.py").write_text(textwrap.dedent(patch))
     words = (*faults, "--seed", 2, "--dir", tmp_path / "soak", "--output", "json")
     done = run("paxoscluster", "soak", *words, env={"PYTHONPATH": str(tmp_path)})
@@ -141,7 +141,6 @@ def test_a_soak_finds_what_is_wrong_and_keeps_the_evidence(
 
 
 def test_a_node_that_does_not_come_back_ends_the_soak(tmp_path: Path) -> None:
-    """Its disk was taken away: it must not start, and the soak must neither hang nor hide that."""
     (tmp_path / "sitecustomize.py").write_text(
         textwrap.dedent(
             """
@@ -164,6 +163,6 @@ def test_a_node_that_does_not_come_back_ends_the_soak(tmp_path: Path) -> None:
 
 def test_failover_is_measured(tmp_path: Path) -> None:
     done = run("paxoscluster", "failover", "--times", 2, "--seed", 1, "--output", "json", env={"TMPDIR": str(tmp_path)})
-    assert done.returncode in {0, 3}, done.stderr  # how long it takes is not for a busy test machine to say
+    assert done.returncode in {0, 3}, done.stderr  # A busy host may exceed the outage limits.
     (scene,) = json.loads(done.stdout)["scenarios"]
     assert [strike["is_served"] for strike in scene["strikes"]] == [True, True]

@@ -1,4 +1,4 @@
-"""Which nodes the words on the command line mean."""
+"""Tests for node and directory selection in `paxoscluster`."""
 
 import subprocess
 from pathlib import Path
@@ -42,7 +42,7 @@ def test_a_folder_without_a_cluster_is_said_to_be_that(tmp_path: Path) -> None:
 
 @pytest.fixture
 def two(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The folder of somebody who has tried the bank, and then the store."""
+    """Change to a directory that contains configurations for a bank cluster and a key-value cluster."""
     monkeypatch.delenv("PAXOS_CLUSTER_DIR", raising=False)
     monkeypatch.chdir(tmp_path)
     for folder, application in ("local", "bank"), ("kv", "kv"):

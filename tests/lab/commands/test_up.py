@@ -1,4 +1,4 @@
-"""`paxoscluster up`, `restart` and `down` when not all is as it should be."""
+"""Tests for error handling in `paxoscluster up`, `restart` and `down`."""
 
 import errno
 import re
@@ -25,7 +25,7 @@ WAIT_S = 60.0
 
 @pytest.fixture
 def made(tmp_path: Path) -> Iterator[LocalCluster]:
-    """A cluster that was never started; whatever runs in the end is killed."""
+    """Yield a cluster that has not been started, and stop its nodes afterward."""
     cluster = LocalCluster.create(tmp_path / "cluster")
     yield cluster
     run("paxoscluster", "down", "--dir", cluster.directory)
@@ -33,7 +33,7 @@ def made(tmp_path: Path) -> Iterator[LocalCluster]:
 
 @contextmanager
 def running(*words: object, env: dict[str, str] | None = None) -> "Iterator[subprocess.Popen[str]]":
-    """paxoscluster, while a test looks at it."""
+    """Run `paxoscluster` in the background for the duration of the block."""
     process = start("paxoscluster", *words, env=env)
     try:
         yield process
@@ -42,7 +42,7 @@ def running(*words: object, env: dict[str, str] | None = None) -> "Iterator[subp
         process.communicate()
 
 
-# Making it
+# Cluster creation
 
 
 @pytest.mark.parametrize(
@@ -90,14 +90,14 @@ def test_a_configuration_that_was_never_used_becomes_a_cluster(made: LocalCluste
     assert not directories[1].exists(), "this one is lost"
 
 
-# Starting it
+# Startup
 
 
 @pytest.mark.integration
 @pytest.mark.parametrize("why", ["its data is gone", "its port is taken"])
 def test_a_healthy_majority_goes_on_without_the_node_that_cannot_start(made: LocalCluster, why: str) -> None:
     made.start()
-    made.wait_ready()  # a new cluster would wait for all its nodes
+    made.wait_ready()  # Bootstrap the cluster with all nodes first.
     made.kill_all()
     second = made.config.nodes[1]
     with socket.socket() as foreign:
@@ -118,7 +118,7 @@ def test_a_healthy_majority_goes_on_without_the_node_that_cannot_start(made: Loc
 def test_a_node_whose_threads_end_one_after_the_other_has_failed(
     made: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Once its first thread has ended it counts as gone, but has no exit code before the last one has."""
+    """The process is a zombie once its main thread exits, but has no exit code until its last thread does."""
     program = "import ctypes, os, threading, time\n"
     program += "threading.Thread(target=lambda: (time.sleep(1), os._exit(3))).start()\n"
     program += "ctypes.CDLL(None).pthread_exit(None)"
@@ -137,7 +137,6 @@ def test_a_node_whose_threads_end_one_after_the_other_has_failed(
 
 @pytest.mark.integration
 def test_a_node_that_cannot_be_remembered_does_not_run(made: LocalCluster) -> None:
-    """Nobody could stop it."""
     (made.directory / "processes.json.new").symlink_to("/dev/full")
     with pytest.raises(OSError, match=r"No space left on device: '.*processes\.json\.new'"):
         made.start()
@@ -147,7 +146,7 @@ def test_a_node_that_cannot_be_remembered_does_not_run(made: LocalCluster) -> No
 
 @pytest.mark.integration
 def test_a_new_cluster_begins_with_a_majority(made: LocalCluster) -> None:
-    """All its data directories were made together: no node has to ask whether the others are new."""
+    """The data directories are initialized together, so bootstrapping does not need every node."""
     shutil.rmtree(made.config.nodes[1].data_dir)
     made.start()
     made.wait_ready(may_fail=1)
@@ -168,7 +167,7 @@ def test_without_a_majority_it_gives_up_and_says_why_of_each(made: LocalCluster)
 
 @pytest.mark.integration
 def test_dead_nodes_are_started_together(made: LocalCluster) -> None:
-    """One alone would wait for a majority, for ever."""
+    """Starting them one at a time would block, because a single node has no quorum."""
     where = ("--dir", made.directory)
     succeed("paxoscluster", "up", "--detach", *where)
     succeed("paxoscluster", "kill", "all", *where)
@@ -183,7 +182,7 @@ def test_dead_nodes_are_started_together(made: LocalCluster) -> None:
     assert succeed("paxoscluster", "restart", "all", *where).count("runs again") == 3
 
 
-# Two of them
+# Concurrent supervisors
 
 
 @pytest.mark.integration
@@ -192,7 +191,7 @@ def test_it_ends_with_its_nodes_and_leaves_those_of_another_one_alone(made: Loca
     with running("up", *where) as first:
         assert first.stdout is not None
         assert any("leads" in line for line in first.stdout)
-        first.send_signal(signal.SIGSTOP)  # it takes note of nothing until the other one runs
+        first.send_signal(signal.SIGSTOP)  # Suspend the first supervisor until the second is running.
         assert "stopped: nodes 1, 2, 3" in succeed("paxoscluster", "down", *where)
         with running("up", *where) as second:
             assert second.stdout is not None
@@ -201,7 +200,7 @@ def test_it_ends_with_its_nodes_and_leaves_those_of_another_one_alone(made: Loca
             first.send_signal(signal.SIGINT)
             first.send_signal(signal.SIGCONT)
             first.communicate(timeout=WAIT_S)
-            assert first.returncode == 0  # whatever it would stop, it has waited for
+            assert first.returncode == 0  # It has exited, so any nodes that it stopped are already down.
             assert [made.process(node) for node in made.members] == processes
             assert made.alive() == [1, 2, 3]
             assert "stopped: nodes 1, 2, 3" in succeed("paxoscluster", "down", *where)
@@ -209,7 +208,7 @@ def test_it_ends_with_its_nodes_and_leaves_those_of_another_one_alone(made: Loca
             assert second.returncode == 0
 
 
-# Ctrl-C
+# Interruption
 
 
 @pytest.mark.integration

@@ -1,4 +1,4 @@
-"""`paxoscluster up` on a terminal: a live table, orders from elsewhere, an end that leaves nothing behind."""
+"""Tests for `paxoscluster` running in the foreground on a terminal."""
 
 import os
 import threading
@@ -20,7 +20,7 @@ WAIT_S = 60.0
 
 
 class Terminal:
-    """The program on a pseudo-terminal. What it prints is read all the time, or it would have to wait."""
+    """`paxoscluster up` on a pseudo-terminal, with a thread that drains its output so that it never blocks."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -37,12 +37,12 @@ class Terminal:
         self.rest = str(self.child.before)
 
     def processes(self) -> list[Process]:
-        """Of all nodes."""
+        """Return the process of each node."""
         found = [self.cluster.process(node) for node in self.cluster.members]
         return [process for process in found if process is not None]
 
     def end(self, number: Signals) -> int | None:
-        """Send a signal and wait. Returns the exit code; None: it was killed."""
+        """Send a signal and wait for the exit. Return the exit code, or None if the signal killed the process."""
         self.child.kill(number)
         self._reader.join(4 * WAIT_S)
         self.child.close()
@@ -52,7 +52,7 @@ class Terminal:
 
 @pytest.fixture
 def terminal(tmp_path: Path) -> Iterator[Terminal]:
-    """A running cluster in the foreground."""
+    """Yield a cluster that is running in the foreground."""
     made = Terminal(tmp_path / "cluster")
     yield made
     made.end(SIGKILL)
@@ -87,7 +87,7 @@ def test_a_soak_that_is_interrupted_says_how_far_it_came(tmp_path: Path) -> None
     python, *words = *program("paxoscluster"), "soak", "--rounds", "500", "--seed", "1", "--kind", "kill follower"
     env = os.environ | {"TMPDIR": str(tmp_path)}
     child = pexpect.spawn(python, words, dimensions=(40, 100), encoding="utf-8", timeout=WAIT_S, env=env)
-    child.expect(r"[1-9]\d*/500 faults")  # not every number is drawn
+    child.expect(r"[1-9]\d*/500 faults")  # The progress display may skip some counts.
     child.sendintr()
     child.expect(r"interrupted after [1-9]\d* faults?")
     child.expect(pexpect.EOF)

@@ -1,4 +1,4 @@
-"""`paxoscluster course` plays what the EPaxos course text describes, and the messages are those of the text."""
+"""Tests that `paxoscluster epaxos-examples` produces the messages described in the EPaxos assignment."""
 
 import json
 import re
@@ -21,13 +21,13 @@ def scene() -> dict[str, Any]:
 
 
 def checks(scene: dict[str, Any]) -> dict[str, str]:
-    """What was looked at, and the first word of what was seen."""
+    """Assert that all checks passed, and return the first word of each check's text by name."""
     assert {check["verdict"] for check in scene["checks"]} == {"ok"}, scene["checks"]
     return {check["name"]: check["text"].partition(" ")[0] for check in scene["checks"]}
 
 
 def sent(scene: dict[str, Any], situation: int, sender: int, kind: str) -> list[tuple[set[int], str]]:
-    """Receivers and dependencies of the messages of one kind from one replica."""
+    """Return `(receivers, dependencies)` for each message of one type that a replica sent in an example."""
     return [
         (set(message["receivers"]), re.search(r"after (.*?), seq", message["text"])[1])  # type: ignore[index]
         for message in scene["events"]

@@ -1,4 +1,4 @@
-"""`paxoscluster failover --report`: each wait is taken apart. In virtual time, so that the parts add up exactly."""
+"""Tests for `paxoscluster failover --report`, run in virtual time so that the segments add up exactly."""
 
 import json
 from pathlib import Path
@@ -13,7 +13,7 @@ pytestmark = pytest.mark.simulation
 
 
 def measured(folder: Path, *words: str) -> dict[str, Any]:
-    """report.json of a run."""
+    """Run a simulated failover experiment, and return its scenario from `report.json`."""
     done = CliRunner().invoke(cli, ["failover", "--world", "simulated", "--seed", "5", "--report", str(folder), *words])
     assert done.exit_code == 0, done.output
     assert "waits" in (folder / "index.html").read_text("utf-8")

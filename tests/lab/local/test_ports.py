@@ -1,4 +1,4 @@
-"""Ports for nodes on this machine: whoever asks, nobody gets another's."""
+"""Tests for port allocation across processes."""
 
 import socket
 import subprocess
@@ -10,21 +10,21 @@ import pytest
 from paxos_twisted_lab.local import ports
 from paxos_twisted_lab.local.ports import are_free, free_ports
 
-pytestmark = pytest.mark.integration  # clusters of other tests must not start meanwhile
+pytestmark = pytest.mark.integration  # Other tests must not start clusters at the same time.
 
 ASK_OFTEN = "from paxos_twisted_lab.local.ports import free_ports\nfor _ in range(100): print(*free_ports(6))"
 
 
 @pytest.fixture
 def last_given(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The file that says it, for this test alone."""
+    """Redirect the allocator to a private cursor file, and return its path."""
     path = tmp_path / "port"
     monkeypatch.setattr(ports, "LAST_GIVEN", path)
     return path
 
 
 def test_a_port_is_given_once_though_nobody_listens_on_it_yet() -> None:
-    """Two clusters may start at the same time, or one while a node of another is down."""
+    """Ports must be distinct even though nothing is listening on them yet."""
     programs = [subprocess.Popen([sys.executable, "-c", ASK_OFTEN], stdout=subprocess.PIPE, text=True) for _ in "1234"]
     given = [port for program in programs for port in program.communicate(timeout=60)[0].split()]
     assert len(given) == 4 * 100 * 6

@@ -1,4 +1,4 @@
-"""Processes: ours are known by id and start time, and nobody else is ever signalled."""
+"""Tests for process tracking, PID reuse and the cluster state file."""
 
 import os
 import subprocess
@@ -21,7 +21,7 @@ WAIT_S = 30.0
 
 @pytest.fixture
 def child() -> "Iterator[subprocess.Popen[bytes]]":
-    """A process that waits until its stdin ends."""
+    """Yield a process that blocks on stdin."""
     with subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE, stderr=subprocess.DEVNULL) as made:
         yield made
         made.kill()

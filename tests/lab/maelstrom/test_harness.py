@@ -1,4 +1,4 @@
-"""`paxoscluster judge`: right programs pass, wrong ones are found, and misbehaviour is told in a sentence."""
+"""Tests for the Maelstrom checkers, the harness and `paxoscluster maelstrom`."""
 
 import asyncio
 import json
@@ -28,11 +28,11 @@ EXAMPLES = Path(__file__).parents[3] / "examples" / "maelstrom"
 PROGRAMS = Path(__file__).parent / "programs"
 
 
-# What clients were told.
+# History checking
 
 
 def call(number: int, begun: int, ended: int | None, asked: dict[str, Any], told: dict[str, Any] | None) -> Call:
-    """Request `number`, of a client of its own."""
+    """Build the only request of client `client_id`."""
     return Call(number, 1, f"n{number}", asked, begun, ended, told, f"n{number}")
 
 
@@ -51,7 +51,7 @@ def cas(number: int, begun: int, ended: int, old: int, new: int, code: int = 0) 
 
 
 def numbers(workload: Workload, calls: list[Call]) -> list[int]:
-    """The requests that are shown to contradict each other; none if all is well."""
+    """Return the clients in the counterexample, or an empty list if the history is valid."""
     try:
         workload.judge(calls)
     except Wrong as wrong:
@@ -91,7 +91,7 @@ def test_the_shortest_contradiction_of_a_store(calls: list[Call], shown: list[in
 
 
 def stale_store(seed: int) -> list[Call]:
-    """Four clients ask two nodes at random times. The second node often misses what the first one has done."""
+    """Generate a history of four clients and two nodes, where the second node often misses updates."""
     rng = Random(seed)
     moments = []
     for client in range(4):
@@ -117,7 +117,7 @@ def stale_store(seed: int) -> list[Call]:
 
 
 def test_most_stories_are_short() -> None:
-    """Not all can be: some contradictions need many requests that were open at the same time."""
+    """Some violations inherently involve many concurrent requests."""
     lengths = [len(numbers(LinKv(Random(1)), stale_store(seed))) for seed in range(30)]
     assert sum(1 <= length <= 5 for length in lengths) >= 27
 
@@ -172,7 +172,7 @@ def test_a_sequential_store_tells_old_values_but_nobody_goes_back_in_time() -> N
     assert seen != list(range(100))
 
 
-# Programs.
+# Node processes
 
 
 BEGIN = """\
@@ -236,7 +236,6 @@ def test_what_cannot_be_started(tmp_path: Path) -> None:
 
 @pytest.mark.integration
 def test_right_and_wrong_stores_in_three_languages(tmp_path: Path) -> None:
-    """As a teacher does it: all submissions in one call."""
     programs = {f"{sys.executable} {EXAMPLES / 'engine.py'} multipaxos": True, str(EXAMPLES / "stale_read.py"): False}
     if shutil.which("node"):
         programs[str(EXAMPLES / "two_leaders.mjs")] = False

@@ -1,4 +1,4 @@
-"""The report as files: from histories and events to phases, text, plots and a page that needs nothing else."""
+"""Tests for report analysis and for the JSON, Markdown and HTML output."""
 
 import json
 import re
@@ -25,7 +25,7 @@ TITLE = "The leader's process is killed <at once>"
 
 
 def history() -> list[str]:
-    """An answer each 10 ms, 2 ms after its request; the leader dies at 503 and is replaced at 560."""
+    """Return a history with a 2 ms request every 10 ms, and an outage from 510 ms to 565 ms."""
     lines: list[dict[str, Any]] = []
     at = 0
     for seq in range(1, 101):
@@ -58,7 +58,7 @@ EVENTS = (
 
 
 def write_run(folder: Path, title: str, engine: str, events: tuple[Event, ...] = EVENTS) -> None:
-    """A node dies under load, and the report of it."""
+    """Write the report for a scenario in which node 3 is killed under load."""
     is_leaderless = engine in LEADERLESS
     nodes = [1, 2, 3]
     blow = Blow(lab_faults.Fault("kill", (NodeId(3),)), 505 * MS, 525 * MS, 900 * MS)
@@ -135,7 +135,6 @@ class _Page(HTMLParser):
 
 
 def test_the_page_needs_nothing_else(run: Path) -> None:
-    """No script, no picture, no font, no style from anywhere: it opens from disk. Its tags are well nested."""
     page = _Page()
     page.feed((run / "index.html").read_text("utf-8"))
     assert page.open == []

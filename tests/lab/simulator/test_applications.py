@@ -1,4 +1,4 @@
-"""The second opinions on the applications agree with the applications, whatever the simulator's clients ask for."""
+"""Tests of the reference model and operation generators for each application."""
 
 import random
 
@@ -18,7 +18,7 @@ WORK = pytest.mark.parametrize("workload", [*map(Workload, APPLICATIONS)], ids=l
 
 
 def play(workload: Workload, seed: int, requests: int) -> tuple[ReplicatedState, Model]:
-    """Requests of five clients, some of them sent again; each stamped with a clock that jumps."""
+    """Apply random requests from five clients, with retries and non-monotonic timestamps, checking each result."""
     rng = random.Random(seed)
     application = workload.application()
     state = ReplicatedState(application, 10**6)
@@ -64,7 +64,7 @@ WITH_FOOTPRINT = [
 
 @pytest.mark.parametrize("workload", [*map(Workload, WITH_FOOTPRINT)], ids=WITH_FOOTPRINT)
 def test_operations_on_own_keys_interfere_with_no_others(workload: Workload) -> None:
-    """The conflict rate of leaderless engines is a property of the load."""
+    """The workload profile controls the conflict rate that a leaderless engine sees."""
     rng = random.Random(1)
     application, habits = workload.application(), Habits(own_share=1.0)
     footprint = application.footprint

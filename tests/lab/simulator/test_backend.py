@@ -1,4 +1,4 @@
-"""Stories in virtual time: the same ones as on real processes."""
+"""Tests that run the standard experiments on the simulated backend."""
 
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.simulation
 
 
 def told(folder: Path, story: Callable[[Play], Awaitable[Any]], seed: int = 1, **about: Any) -> Scenario:
-    """A story that ends well."""
+    """Run an experiment, assert that it passes, and return its report."""
     world = Simulated(seed, folder, **about)
     play = Play(world, "story", "A story", seed)
     (scene,) = world.play(lambda: perform(play, story)).scenarios

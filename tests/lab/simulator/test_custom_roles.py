@@ -1,4 +1,4 @@
-"""`paxossim --with FILE`: roles of one's own in the shipped engine, and what is wrong with them."""
+"""Tests of `paxossim --roles`."""
 
 import re
 from pathlib import Path
@@ -16,7 +16,7 @@ ACCEPTOR = re.search(r"```python\n(# my_acceptor\.py\n.*?)```", PAGE, re.DOTALL)
 
 
 def paxossim(folder: Path, text: str, *words: str) -> Result:
-    """Run it with a file."""
+    """Write `source` to a roles file and run `paxossim` with it."""
     file = folder / "own.py"
     file.write_text(text)
     return CliRunner().invoke(cli, ["--with", str(file), *words])
@@ -30,7 +30,7 @@ def paxossim(folder: Path, text: str, *words: str) -> Result:
     ],
 )
 def test_a_mistake_is_found_and_told(right: str, wrong: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(shrink, "RUNS_MAX", 0)  # that search takes long, and mutants test it
+    monkeypatch.setattr(shrink, "RUNS_MAX", 0)  # Shrinking is slow, and the mutant tests cover it.
     assert right in ACCEPTOR
     done = paxossim(tmp_path, ACCEPTOR.replace(right, wrong))
     assert done.exit_code == 3, done.output

@@ -1,4 +1,4 @@
-"""The simulated disk: a crash takes what was not synced, and nothing else; the shipped recovery judges what is left."""
+"""Tests of the simulated disk's commit, crash and corruption behavior."""
 
 import random
 from collections.abc import Callable, Sequence

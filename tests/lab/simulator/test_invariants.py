@@ -1,4 +1,4 @@
-"""Each invariant, woken by evidence made by hand. (That real mistakes wake them is shown by the mutants.)"""
+"""Tests that trigger each invariant with hand-written observations. The mutant tests cover real bugs."""
 
 from collections.abc import Callable
 
@@ -41,7 +41,7 @@ def fresh() -> Invariants:
 
 
 def choose(invariants: Invariants, slot: int, value: bytes, rnd: int = 1001) -> None:
-    """The round's owner and node 2 vote durably for `value`."""
+    """Make the round's proposer and node 2 vote durably for `value`."""
     owner = NodeId(rnd % 1000)
     invariants.on_send(owner, Accept(owner, slot, rnd, value))
     for node in (owner, TWO):
@@ -49,7 +49,7 @@ def choose(invariants: Invariants, slot: int, value: bytes, rnd: int = 1001) -> 
 
 
 def decided() -> Invariants:
-    """Slot 0 holds request 1, applied by node 1."""
+    """Return a checker in which node 1 has applied request 1 in slot 0."""
     invariants = fresh()
     choose(invariants, 0, raw(1))
     invariants.on_applied(ONE, 0, [command(1)], [BankResult(1, 10)])
@@ -278,22 +278,21 @@ def test_what_is_right_wakes_nothing() -> None:
     invariants.on_send(TWO, Promise(THREE, TWO, 2003, (Vote(0, 1001, raw(1)),)))
     choose(invariants, 1, NOOP, 2003)
     invariants.on_applied(ONE, 1, [None], [None])
-    choose(invariants, 2, raw(1), 2003)  # the same command once more: answered from the table
+    choose(invariants, 2, raw(1), 2003)  # A duplicate, served from the session table.
     invariants.on_applied(ONE, 2, [command(1)], [BankResult(1, 10)])
     invariants.on_applied(TWO, 0, [command(1), None], [BankResult(1, 10), None])
     invariants.check_answers([(7, 1, BankResult(1, 10))])
 
 
 def given_in(invariants: PrimaryBackupInvariants, epoch: int, stop: int) -> None:
-    """Node 2 alone opens this view with `stop` slots, and then holds request 1 in slot 0."""
+    """Make node 2 start a single-member view with `stop` slots, and then store request 1 in slot 0."""
     view = View(epoch, (TWO,))
     invariants.on_send(TWO, NewView(TWO, view, 0, stop))
     invariants.on_durable(TWO, [Entered(epoch, (TWO,), 0, stop), Held(epoch, 0, 1, raw(1), -1)])
 
 
 def test_an_epoch_that_is_heard_of_late_moves_a_commit_to_a_later_one() -> None:
-    """In views 2 and 4 node 2 held slot 0. That primary 3 began without it shows that it was not committed in view 2,
-    to which another node was just being added."""
+    """Node 2 stored slot 0 in views 2 and 4, but view 3 started without it, so view 2 did not commit it."""
     invariants = PrimaryBackupInvariants((ONE, TWO, THREE), Model(Bank()), SAFE)
     for node in (ONE, TWO, THREE):
         invariants.on_started(node, 1)
@@ -309,7 +308,7 @@ def test_an_epoch_that_is_heard_of_late_moves_a_commit_to_a_later_one() -> None:
 
 
 def test_a_backup_may_acknowledge_what_an_earlier_view_has_committed_behind_a_seal() -> None:
-    """Nobody applies those slots. The simulator must know all the same that they are committed."""
+    """The checker must count these slots as committed, although no node applies them."""
     invariants = PrimaryBackupInvariants((ONE, TWO, THREE), Model(Bank()), SAFE)
     for node in (ONE, TWO, THREE):
         invariants.on_started(node, 1)

@@ -1,4 +1,4 @@
-"""The second opinion on the bank agrees with the bank; the log as a witness of linearizability."""
+"""Tests of the reference model and the log-based linearizability check."""
 
 import msgspec
 import pytest
@@ -23,7 +23,7 @@ def test_the_model_accepts_whatever_the_shipped_state_says(requests: list[tuple[
     state, model = ReplicatedState(Bank(), 10**6), Model(Bank())
     first: dict[tuple[int, int], BankOp] = {}
     for slot, (client, seq, drawn) in enumerate(requests):
-        op = first.setdefault((client, seq), drawn)  # a repeated request is the same request
+        op = first.setdefault((client, seq), drawn)  # A retry carries the original operation.
         command = Command(ClientId(client), -1, seq, 1, op)
         (result,) = state.apply(slot, [command])
         model.check(slot, command, result)
@@ -102,7 +102,7 @@ def test_a_replica_whose_rows_do_not_fit_the_log(account: int) -> None:
 
 
 def history(*events: tuple[str, int]) -> History[BankOp, BankResult]:
-    """Deposits of 10 into account 1, by clients 1, 2, …; the result says what each one was told."""
+    """Build a history of deposits of 10 from (event, client) pairs, where "ok 20" is a reply with balance 20."""
     made: History[BankOp, BankResult] = History()
     for time, (event, client) in enumerate(events):
         kind, _, told = event.partition(" ")
@@ -119,7 +119,7 @@ def history(*events: tuple[str, int]) -> History[BankOp, BankResult]:
 
 
 def effects(*clients: int) -> Model:
-    """The log: one deposit of each of these clients, in this order."""
+    """Build a model whose log has one deposit per client, in the given order."""
     model = Model(Bank())
     for slot, client in enumerate(clients):
         model.check(slot, Command(ClientId(client), -1, 1, 1, BankOp(DEPOSIT, 1, 10)), BankResult(1, 10 * (slot + 1)))

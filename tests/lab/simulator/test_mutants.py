@@ -1,4 +1,4 @@
-"""Ways to break the protocols, one rule each: the simulator notices every one, within a stated number of runs."""
+"""Tests that the simulator catches every mutant within its seed budget."""
 
 import pytest
 
@@ -13,31 +13,31 @@ pytestmark = pytest.mark.simulation
 
 
 def seed_of(one: Mutant) -> int:
-    """The one that has caught it when they were recorded."""
+    """Return the seed that caught the mutant when the golden files were recorded."""
     return int(simulated.recorded("mutants.txt").get(one.name, "0").split()[-1])
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("one", MUTANTS.values(), ids=lambda one: one.name)
 def test_caught(one: Mutant) -> None:
-    """By the seed that was recorded. If another one is it now, the hunt tells; it is long for some of them."""
+    """Try the recorded seed first, because the full search is slow for some mutants."""
     found = hunt(one, seed_of(one), 1) or hunt(one)
     assert found is not None, f"{one.name} ({one.rule}) was not noticed in {one.seeds_max} seeds"
 
 
 CATCHES = {(one.world, one.stress, seed_of(one)): one for one in MUTANTS.values() if not one.scenario}
-"""One mutant for each run that catches some. (`make golden` does the same for scenarios.)"""
+"""One mutant per distinct failing run. `make golden` performs the same check for scenarios."""
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("one", CATCHES.values(), ids=lambda one: one.name)
 def test_the_same_run_is_clean_without_the_mutant(one: Mutant) -> None:
-    """What catches a mutant must be the mutant, not the kind of run."""
+    """The failure must be caused by the mutant, not by its stress profile."""
     assert not run_with(one, seed_of(one)).error
 
 
 def test_a_fast_quorum_is_no_decision_until_its_owner_has_written_it() -> None:
-    """The invariants of EPaxos once took it for one."""
+    """Regression test for a false positive in the EPaxos invariant checker."""
     one = next(one for one in MUTANTS.values() if (one.engine, one.stress) == ("epaxos", "rot"))
     assert not run_with(one, 2).error
 

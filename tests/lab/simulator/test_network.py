@@ -1,4 +1,4 @@
-"""The simulated network does what TCP does, and tells a node no more than TCP would."""
+"""Tests that the simulated peer network has the delivery and failure semantics of TCP."""
 
 import random
 from dataclasses import dataclass, field

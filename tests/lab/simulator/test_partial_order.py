@@ -1,4 +1,4 @@
-"""Replicas with orders of their own: what the checks of interference let pass, and what wakes them."""
+"""Tests of the invariants for engines that order only interfering commands."""
 
 from collections.abc import Callable
 
@@ -50,7 +50,7 @@ def series(client: int, *ops: BankOp) -> Series[BankSeries]:
 
 
 def tens(*accounts: int) -> bytes:
-    """What a series is told: each of these accounts holds ten."""
+    """Encode a batch result in which each account has a balance of 10."""
     return msgspec.msgpack.encode([10 for _ in accounts])
 
 

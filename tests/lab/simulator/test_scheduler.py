@@ -1,4 +1,4 @@
-"""Virtual time: actions run in the order of their times, and of their scheduling within a millisecond."""
+"""Tests of the virtual-time scheduler."""
 
 import pytest
 
@@ -19,7 +19,7 @@ def test_what_is_scheduled_for_now_runs_after_what_was_there() -> None:
 
     def first() -> None:
         seen.append("first")
-        scheduler.at(0, lambda: seen.append("nested"))  # the past means now
+        scheduler.at(0, lambda: seen.append("nested"))  # A past time is clamped to now.
 
     scheduler.after(2, first)
     scheduler.after(2, lambda: seen.append("second"))

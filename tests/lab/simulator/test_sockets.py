@@ -1,4 +1,4 @@
-"""Connections in memory do what TCP does."""
+"""Tests that in-memory client connections behave like TCP."""
 
 import random
 from typing import Any
@@ -10,7 +10,7 @@ from paxos_twisted_lab.simulator.sockets import RETRY_MS, Endpoint, Socket
 
 
 class Heard(Protocol):
-    """Remembers what has happened to it."""
+    """A protocol that records the data that it receives and the reason that it was closed."""
 
     def __init__(self) -> None:
         self.data = b""
@@ -24,7 +24,7 @@ class Heard(Protocol):
 
 
 class World:
-    """A client at one end, and a machine at the other."""
+    """A client and a fake server host."""
 
     def __init__(self) -> None:
         self.scheduler = Scheduler()

@@ -1,4 +1,4 @@
-"""Whole clusters under virtual time: runs repeat themselves exactly, seeds are clean, scenarios hold."""
+"""Whole-cluster simulator tests: determinism, swarm runs, scenarios and the `paxossim` commands."""
 
 import re
 from pathlib import Path
@@ -25,7 +25,6 @@ pytestmark = pytest.mark.simulation
 
 
 def test_a_trace_changes_nothing() -> None:
-    """Replaying a seed with a trace is the run that failed without one."""
     for seed in (3, 4):
         plain, traced = run_seed(seed), run_seed(seed, Trace())
         assert (plain.events, plain.slots, plain.virtual_ms) == (traced.events, traced.slots, traced.virtual_ms)
@@ -39,7 +38,7 @@ def test_seeds_differ() -> None:
 
 @pytest.mark.long
 def test_a_swarm_of_seeds_is_clean() -> None:
-    """`make sim` runs ten thousand; these are others than its first ones."""
+    """These seeds lie outside the range that `make sim` covers."""
     summary = run_swarm(range(900_000, 900_020), 1)
     assert not summary.failures, summary.failures[0].error
     assert summary.runs == 20
@@ -53,29 +52,29 @@ def test_a_swarm_of_seeds_is_clean() -> None:
 )
 @pytest.mark.parametrize("world", simulated.WORLDS, ids=simulated.name_of)
 def test_a_small_swarm_of_each_world_is_clean(world: World, part: slice) -> None:
-    """All engines, all applications, all sizes, step by step as recorded; `make sim ENGINE=… NODES=…` runs more."""
+    """Cover every engine, application and cluster size. `make sim ENGINE=… NODES=…` runs more seeds."""
     recorded = simulated.recorded("swarm.txt")[simulated.name_of(world)].partition(": ")[2].split()
     digests = [simulated.digest_of(world, seed) for seed in simulated.SEEDS[part]]
     assert digests == recorded[part], "if it is wanted: make golden"
 
 
 def test_an_owner_learns_its_own_decision_after_its_voters_have_forgotten_it() -> None:
-    """Others have recovered the instance. Only replicas that the owner does not ask for votes can still tell it."""
+    """Peers recovered the instance, and only replicas outside the thrifty quorum still have it."""
     assert not run_seed(1612, world=World("epaxos")).error
 
 
 def test_a_node_with_an_empty_disk_asks_again_if_the_refusals_were_lost() -> None:
-    """It has found fault with all members itself, so nobody owes anybody an answer."""
+    """The node has itself rejected all members, so no handshake is pending that would trigger a retry."""
     assert not run_seed(5173, world=World("epaxos", "chat")).error
 
 
 def test_a_copy_may_wait_for_a_member_whose_log_is_damaged() -> None:
-    """That member refuses to start, so it is as lost as one with an empty disk."""
+    """That member cannot start, so the final checks must treat it as lost."""
     assert not run_seed(712, world=World("epaxos", "kv")).error
 
 
 def test_a_late_introduction_shuts_nobody_out() -> None:
-    """It is from before its node took part, and is the first one that a peer hears after its restart."""
+    """A handshake from before the sender joined is the first one that a restarted peer receives."""
     assert not run_seed(638, world=World("epaxos")).error
 
 
@@ -90,7 +89,6 @@ def test_plans_reach_the_corners() -> None:
 
 
 def test_a_quiet_cluster_keeps_its_leader() -> None:
-    """STB: without faults the leader does not change."""
     cluster = Cluster(1, nodes=5)
     cluster.start()
     cluster.add_clients(3)
@@ -101,7 +99,7 @@ def test_a_quiet_cluster_keeps_its_leader() -> None:
 
 
 def test_memory_stays_bounded() -> None:
-    """MEM: logs, tables and rows on disk do not grow with the number of commands."""
+    """In-memory logs and rows on disk must not grow with the number of commands."""
     from paxos_twisted_lab.simulator.applications import Habits  # noqa: PLC0415
     from paxos_twisted_lab.simulator.reduced_limits import small  # noqa: PLC0415
 
@@ -123,13 +121,13 @@ def test_memory_stays_bounded() -> None:
 
 @pytest.mark.parametrize("one", SCENARIOS.values(), ids=lambda one: f"{one.number} {one.name}: {one.must_hold}")
 def test_scenario(one: Scenario) -> None:
-    """One seed; `paxossim scenario` runs more."""
+    """Run a single seed. `paxossim scenario` runs more."""
     line = simulated.line_of_scenario(one.name)
     assert line == simulated.recorded("scenarios.txt")[one.name], "if it is wanted: make golden"
 
 
 def test_all_scenarios_are_there() -> None:
-    later = {37, 39, 40}  # more of membership, the handshake's own tests, leases and quorum reads
+    later = {37, 39, 40}  # See the docstring of the scenarios package.
     assert {one.number for one in SCENARIOS.values()} == set(range(1, 81)) - later
 
 
@@ -153,7 +151,6 @@ def test_the_command_line() -> None:
 
 @pytest.mark.long
 def test_why_a_rule_is_needed() -> None:
-    """The shortest run without it: few lines, in which the nodes vote for two values."""
     told = CliRunner().invoke(cli, ["mutants", "phase1-minority"])
     assert told.exit_code == 0
     *lines, end = told.stdout.split("\n\n✗ ")
@@ -219,13 +216,14 @@ def test_an_exercise_sheet_and_its_solution() -> None:
 
 @pytest.mark.parametrize("engine", sorted(SUBJECTS))
 def test_each_operation_of_a_series_takes_a_slot(engine: str) -> None:
-    """Without faults. (With them the slots behind the first one may go to others: they decide nothing.)"""
+    """This holds only without faults, since other commands may take a batch's padding slots after a failover."""
     cluster = Cluster(1, engine=engine)
     cluster.start()
     clients = cluster.add_clients(3, Habits(requests=20, series_share=0.7, own_share=0.5, give_up_share=0.0))
     cluster.run_until(lambda: all(client.is_done for client in clients), 10_000, "all is answered")
     cluster.finish()
-    sent = [one.op for one in cluster.history.operations if one.outcome == "ok"]  # one may come before all are joined
+    # A request sent during bootstrap may be rejected.
+    sent = [one.op for one in cluster.history.operations if one.outcome == "ok"]
     lengths = [len(op) for op in sent if type(op) is tuple]
     assert len(lengths) > 20
     assert {min(lengths), max(lengths)} <= set(range(2, 21))

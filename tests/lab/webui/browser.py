@@ -1,4 +1,4 @@
-"""A Chromium without a window. It is told what to do over a pipe, in the protocol of its own developer tools."""
+"""A headless Chromium, controlled through the DevTools protocol over a pipe."""
 
 import base64
 import json
@@ -14,16 +14,12 @@ CHROMIUM: Final = shutil.which("chromium")
 OPTIONS: Final = (
     "--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
     "--disable-component-update", "--disable-sync", "--remote-debugging-pipe",
-    *(["--no-sandbox"] if os.geteuid() == 0 else []),  # it does not start otherwise
+    *(["--no-sandbox"] if os.geteuid() == 0 else []),  # Chromium requires this when run as root.
 )  # fmt: skip
 
 
 class Browser:
-    """One page in a browser of its own.
-
-    Args:
-        folder: for its profile.
-    """
+    """A browser process with a single page, which keeps its profile in `profile_dir`."""
 
     def __init__(self, folder: Path, width: int = 1440, height: int = 900, *, is_dark: bool = False) -> None:
         to_read, self._write = os.pipe()
@@ -42,7 +38,7 @@ class Browser:
         self._asked = 0
         self._session = ""
         while not (pages := [one for one in self.call("Target.getTargets")["targetInfos"] if one["type"] == "page"]):
-            time.sleep(0.02)  # it answers before it has one
+            time.sleep(0.02)  # The browser responds before its first page exists.
         self._session = self.call("Target.attachToTarget", targetId=pages[0]["targetId"], flatten=True)["sessionId"]
         self.resize(width, height)
         self.call(
@@ -67,7 +63,7 @@ class Browser:
         os.close(self._read)
 
     def call(self, method: str, **arguments: Any) -> Any:
-        """Do something, and return what came of it."""
+        """Call a DevTools method and return its result."""
         self._asked += 1
         order = {"id": self._asked, "method": method, "params": arguments}
         if self._session:
@@ -87,23 +83,23 @@ class Browser:
                 return answer["result"]
 
     def resize(self, width: int, height: int) -> None:
-        """The size of the window."""
+        """Set the viewport size in pixels."""
         self.call(
             "Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=width < 600
         )
 
     def open(self, address: str) -> None:
-        """Go to a page."""
+        """Navigate to a URL."""
         self.call("Page.navigate", url=address)
 
     def run(self, script: str) -> Any:
-        """The value of an expression in the page."""
+        """Evaluate a JavaScript expression in the page and return its value."""
         answer = self.call("Runtime.evaluate", expression=script, returnByValue=True, awaitPromise=True)
         assert "exceptionDetails" not in answer, answer["exceptionDetails"]
         return answer["result"].get("value")
 
     def wait(self, script: str, seconds: float = 60.0) -> Any:
-        """Wait until an expression is true, and return its value."""
+        """Wait until a JavaScript expression is truthy, and return its value."""
         deadline = time.monotonic() + seconds
         while not (value := self.run(script)):
             assert time.monotonic() < deadline, f"{script} is still {value!r}: {self.run('document.body.innerText')}"
@@ -111,10 +107,10 @@ class Browser:
         return value
 
     def press(self, key: str) -> None:
-        """Press a key that writes nothing, such as End."""
+        """Press and release a non-printing key, such as End."""
         for kind in ("rawKeyDown", "keyUp"):
             self.call("Input.dispatchKeyEvent", type=kind, key=key)
 
     def picture(self, file: Path) -> None:
-        """Take a picture of the window."""
+        """Save a PNG screenshot of the viewport."""
         file.write_bytes(base64.b64decode(self.call("Page.captureScreenshot")["data"]))

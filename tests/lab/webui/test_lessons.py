@@ -1,4 +1,4 @@
-"""Lessons and games: each has a solution, and nobody wins against the engine with all its rules."""
+"""Tests that every lesson and game is solvable, and that the unmodified engine stays safe."""
 
 import random
 import re
@@ -20,7 +20,7 @@ ALL = load([LESSONS, GAMES])
 
 
 def lesson_in_docs() -> Lesson:
-    """The example for teachers."""
+    """Parse the example lesson in the teaching guide."""
     found = re.search(r"```yaml\n(title:.*?)```", PAGE.read_text(), re.DOTALL)
     assert found is not None
     return msgspec.convert(yaml.safe_load(found[1]), Lesson)
@@ -40,7 +40,7 @@ def test_a_lesson_can_be_done(lesson: Lesson) -> None:
 def test_what_wins_without_a_rule_does_no_harm_with_it(name: str) -> None:
     attempt = Attempt(msgspec.structs.replace(ALL[name], rule=""))
     for order in ALL[name].tasks[0].by:
-        with suppress(ValueError):  # with the rule, some of these messages are never sent
+        with suppress(ValueError):  # With the rule enabled, some of these messages are never sent.
             attempt.obey(order)
     assert not attempt.game.harm
     assert not attempt.done
@@ -55,7 +55,7 @@ def test_a_film_shows_who_is_shut_out_and_who_is_cut_off() -> None:
 
 
 def moves(game: Game, rng: random.Random) -> Iterator[str]:
-    """Something that a player could do, again and again."""
+    """Yield an endless sequence of random valid actions."""
     while True:
         done = [f"{verb} {number}" for number in game.kept for verb in ("deliver", "deliver", "deliver", "lose")]
         nodes = [f"{verb} {node}" for node in game.cluster.ids for verb in game.can(node) if verb != "wipe"]

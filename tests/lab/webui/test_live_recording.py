@@ -1,4 +1,4 @@
-"""What the page makes of the reels of real nodes. The reels are written by hand; times are milliseconds."""
+"""Tests of how the player merges hand-written flight recorder data. Times are in milliseconds."""
 
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -27,7 +27,10 @@ def told(
     events: Sequence[tuple[int, int, str]] = (),
     beats: Sequence[tuple[int, Any]] = (),
 ) -> Reels:
-    """From the first of its roles on. `beats`: when it sends a heartbeat to some nodes, or gets one from a node."""
+    """Build a node's update, starting at the time of its first role.
+
+    Each heartbeat is (time, receivers) if the node sent it, or (time, sender) if the node received it.
+    """
     start = roles[0][0]
 
     def us(time_ms: int) -> int:

@@ -1,4 +1,4 @@
-"""A film shows what happened, and plays in a real browser."""
+"""Tests of recordings and of their playback in a real browser."""
 
 import json
 import re
@@ -21,7 +21,7 @@ GALLERY = ROOT / "docs/gallery.html"
 
 
 def page() -> str:
-    """The film of a failover."""
+    """Record the failover scenario and render it as HTML."""
     recorder = Recorder("failover")
     run_scenario(SCENARIOS["failover"], 0, Trace(film=recorder))
     return recorder.film().page()
@@ -110,7 +110,7 @@ def test_a_film_of_the_gallery_goes_from_event_to_event_for_who_wants_no_motion(
 @pytest.mark.integration
 @pytest.mark.requires("npm")
 def test_the_player_is_built_from_its_sources(tmp_path: Path) -> None:
-    """In a copy, with the packages that the lock file names."""
+    """Rebuild the player in a temporary copy, using the locked dependencies."""
     copy = shutil.copytree(ROOT / "webui", tmp_path / "webui", ignore=shutil.ignore_patterns("node_modules"))
     options = ("--engine-strict", "--prefer-offline", "--ignore-scripts", "--no-audit", "--fetch-retries=0")
     try:

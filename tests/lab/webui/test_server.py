@@ -1,4 +1,4 @@
-"""`paxoscluster page` in a real browser: somebody does a lesson, and wins a game."""
+"""End-to-end tests of `paxoscluster ui`."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.integration
 
 @pytest.fixture(scope="module")
 def address() -> Iterator[str]:
-    """Of a page server, with its key."""
+    """Start a web UI server and yield its URL, including the access key."""
     with start("paxoscluster", "page", "--port", 0) as server:
         assert server.stdout is not None
         try:
@@ -40,7 +40,7 @@ def test_somebody_does_a_lesson_and_wins_a_game(address: str, tmp_path: Path) ->
     with Browser(tmp_path) as page:
         page.call(
             "Emulation.setEmulatedMedia", features=[{"name": "prefers-reduced-motion", "value": "reduce"}]
-        )  # else each move is shown for some seconds
+        )  # Skip the animations, which take seconds per action.
 
         def text() -> str:
             shown: str = page.run("document.querySelector('aside').innerText")

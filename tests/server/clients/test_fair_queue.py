@@ -1,4 +1,4 @@
-"""Who is next when many wait."""
+"""Tests for the fair queue's scheduling order."""
 
 from typing import Any
 
@@ -8,7 +8,7 @@ from paxos_twisted.server.clients.fair_queue import Frame, Line
 
 
 class Stream:
-    """A connection, as far as the line knows it."""
+    """The parts of `ClientStream` that the queue uses."""
 
     def __init__(self, name: str, user: int = 0) -> None:
         self.name = name

@@ -1,4 +1,4 @@
-"""The client port: greetings, requests in, replies out, and what happens when somebody does not keep up."""
+"""Tests for the client port: handshakes, request admission, reply routing and backpressure."""
 
 import time
 import weakref
@@ -68,7 +68,7 @@ SEVEN = ClientId(7)
 
 
 def replies(transport: FakeTransport) -> list[Reply]:
-    """What a client has got behind its welcome."""
+    """Decode the frames that followed the handshake reply."""
     return [_reply.decode(payload) for payload in read_greeting(transport).rest]
 
 
@@ -80,7 +80,7 @@ def on_wire(reply: Any) -> Reply:
     return _reply.decode(encode(reply))
 
 
-# Greeting
+# Handshake
 
 
 def test_a_client_is_welcomed_with_what_a_session_needs() -> None:
@@ -196,7 +196,7 @@ def test_a_user_speaks_for_his_own_sessions_until_he_is_removed() -> None:
 
 
 def test_clients_are_not_told_to_distrust_a_member() -> None:
-    """A cluster that was made from a backup may have a member with an id that was logged out in the old one."""
+    """Simulate a restored cluster that reuses a node ID revoked in the original cluster."""
     shell = Shell()
     for node in TWO, 4:
         shell.clients.users.apply(UserChange("", 1, "log-out", f"node-{node}"))
@@ -222,7 +222,7 @@ def test_a_token_or_a_password_lets_a_user_in_until_he_is_logged_out() -> None:
         assert come(f"ann:{guess}") == "this is no password or token of ann, or not any more"
     assert come("ann:word") == come("ann:9") == "there were too many wrong passwords for ann; wait a minute"
     assert come("ann:a") == "user 1", "nobody guesses those"
-    for number in range(USERS_MAX):  # whoever tries many names makes no room for more guesses
+    for number in range(USERS_MAX):  # Trying many user names must not reset the counter.
         with suppress(Stranger):
             shell.clients.log_in.number_of(GUEST, f"{number}:x")
     assert "too many" in come("ann:word")
@@ -334,7 +334,7 @@ def test_outcomes_are_counted_once(reply: Reply, outcome: str) -> None:
     client = shell.accept_client()
     client.say(request(1))
     shell.clock.rightNow += 0.005
-    for _ in range(2):  # the second one answers a repetition
+    for _ in range(2):  # The second reply is a duplicate.
         shell.clients.reply(7, reply)
     shell.end_turn()
     assert {key: n for key, n in shell.metrics.client_requests.items() if n} == {("deposit", outcome): 1}
@@ -355,7 +355,7 @@ def test_the_time_from_request_to_answer_is_measured() -> None:
     assert durations.sum == pytest.approx(0.010)
 
 
-# Bundles
+# Request batches
 
 
 def bundled(*raws: bytes) -> bytes:
@@ -363,7 +363,7 @@ def bundled(*raws: bytes) -> bytes:
 
 
 def applied(shell: Shell, *pairs: tuple[int, int]) -> None:
-    """Commands, as (client, seq), were decided in one run and done."""
+    """Report successful results for the (client, seq) pairs as one run."""
     commands = [Command(ClientId(client), -1, seq, 1, BankOp(DEPOSIT, 3, 10)) for client, seq in pairs]
     shell.clients.answer(commands, [BankResult(3, 10)] * len(commands))
     shell.end_turn()
@@ -444,7 +444,7 @@ def test_a_bundle_is_taken_as_a_whole_or_not_at_all(payload: bytes) -> None:
     assert client.is_half_closed
 
 
-# What is no request
+# Invalid requests
 
 
 @pytest.mark.parametrize(
@@ -481,7 +481,7 @@ def test_what_is_no_request_ends_that_connection_only(payload: bytes) -> None:
 
 
 class SpeechlessBank(Bank):
-    """Does not know what anything is called."""
+    """A bank whose metric label hooks raise."""
 
     def op_name(self, op: BankOp) -> str:
         return super().op_name(op) if op.kind == BALANCE else {}["no name"]
@@ -535,8 +535,10 @@ def test_a_connection_speaks_for_a_bounded_number_of_clients() -> None:
 
 
 def test_nobody_can_choose_ids_that_make_others_hard_to_find() -> None:
-    """These lie in the order in which a dictionary of 2 ** 15 places looks for an entry: each look-up of another one
-    walks along them. (Steps cannot be counted; what is compared takes the same machine the same time.)"""
+    """Insert IDs along the probe sequence of a dictionary with 2**15 slots.
+
+    Probes cannot be counted, so the test compares lookup times with and without the mask.
+    """
 
     def walk(mask: int) -> float:
         place, table = 1, {}
@@ -554,7 +556,7 @@ def test_nobody_can_choose_ids_that_make_others_hard_to_find() -> None:
     assert min(walk(shell.clients.mask) for _ in range(5)) < min(walk(0) for _ in range(5)) / 3
 
 
-# Back-pressure
+# Backpressure
 
 
 def test_when_the_driver_is_congested_clients_wait_and_nothing_is_lost() -> None:
@@ -578,8 +580,10 @@ def test_when_the_driver_is_congested_clients_wait_and_nothing_is_lost() -> None
 
 
 def reassurances(shell: Shell, client: FakeTransport, *, answers: bool = False) -> int:
-    """How often a client is told to be patient while WORKING_S passes and the disk works. `answers`: somebody else is
-    answered."""
+    """Count the keepalives that a client receives in one interval during which disk writes complete.
+
+    If `has_progress` is set, another client gets a reply first.
+    """
     if answers:
         shell.accept_client(client=99).say(request(1, 99))
         shell.clients.answer([shell.requests.taken[-1][1]], [BankResult(17, 100)])
@@ -643,7 +647,7 @@ def test_held_clients_are_taken_one_by_one_until_the_driver_has_enough_again(mon
 
 
 class DearBank(Bank):
-    """To ask for a balance is expensive."""
+    """A bank in which balance queries cost 100 times as much as other operations."""
 
     def price(self, op: BankOp) -> int:
         return 100 if op.kind == BALANCE else 1
@@ -715,7 +719,7 @@ def test_little_requests_keep_passing_a_dear_one_only_while_it_has_no_room_anywa
 
 @pytest.mark.parametrize("length", [500, 4000], ids=["taken as they come", "cut first"])
 def test_a_turn_takes_in_only_so_much_even_if_the_driver_has_always_room(length: int) -> None:
-    """As that of a node which only says who leads."""
+    """Model a follower, whose budget is never consumed because it only redirects."""
     shell = Shell()
     looked_at: list[int] = []
     per_turn: list[int] = []
@@ -739,7 +743,6 @@ def test_a_turn_takes_in_only_so_much_even_if_the_driver_has_always_room(length:
 
 
 def test_what_a_read_brings_is_cut_into_frames_as_they_are_taken() -> None:
-    """A read may bring thousands of frames, and a turn thousands of reads."""
     shell = Shell()
     shell.requests.is_congested = True
     clients = [shell.accept_client(client=number) for number in range(1, 11)]
@@ -912,7 +915,7 @@ def test_reads_that_ask_for_more_than_is_kept_come_again_and_writes_are_answered
     for seq in range(1, count + 1):
         client.say(kv_request(Get("a"), seq))
     client.say(kv_request(Put("a", b""), count + 1))
-    client.protocol.pauseProducing()  # what is sent stays with us
+    client.protocol.pauseProducing()  # Keep the output buffered.
     for seq in range(1, count + 1):
         shell.clients.reply(7, Answer(SEVEN, seq, Value(b"x" * 100_000)))
     shell.clients.reply(7, Answer(SEVEN, count + 1, Done()))
@@ -947,7 +950,7 @@ def test_reads_that_need_no_slot_are_answered_over_their_own_connection() -> Non
     shell = Shell()
     client, other = shell.accept_client(), shell.accept_client()
     client.say(encode(Reads(0, (Read(SEVEN, 1, BankOp(BALANCE, 3)), Read(ClientId(8), 1, BankOp(BALANCE, 4))))))
-    other.say(request(2))  # the same client writes over another one
+    other.say(request(2))  # The same session writes on another connection.
     shell.end_turn()
     (asked,) = shell.requests.reads
     assert (asked.age_ms, asked.price) == (0, 2)
@@ -990,7 +993,7 @@ def test_reads_that_cost_much_are_taken_a_few_at_a_time() -> None:
 
 @pytest.mark.parametrize("length", range(80, 100))
 def test_reads_are_cut_once_however_long_they_are(length: int) -> None:
-    """A part that is found to cost more than was said when it was cut would be cut again, for ever."""
+    """Cover frame sizes at which an underestimated cost would cause endless splitting."""
     shell = Shell(application=KeyValueStore())
     client = shell.accept_client()
     client.say(encode(Reads(5, tuple(Read(SEVEN, seq, Get("k" * length)) for seq in range(1, 101)))))
@@ -1014,7 +1017,7 @@ def test_nothing_is_kept_of_clients_that_go_while_they_wait() -> None:
     assert sum(stream() is not None for stream in gone) < 20
 
 
-# Stopping
+# Shutdown
 
 
 def test_a_stopping_node_sends_clients_elsewhere() -> None:

@@ -1,4 +1,4 @@
-"""Feeds: every event reaches each follower once and in order, whatever node it follows and however slowly it reads."""
+"""Tests for exactly-once, ordered event delivery to subscribers, and for reply delays."""
 
 from random import Random
 from typing import Any
@@ -28,7 +28,7 @@ class Metrics:
 
 
 class Reader:
-    """A connection with a client behind it that keeps the frames until they are taken."""
+    """A subscriber that buffers frames until the test drains them."""
 
     def __init__(self) -> None:
         self.is_blocked = False
@@ -53,7 +53,7 @@ class Reader:
 
 
 class Node:
-    """A replica of the chat, and those who follow its rooms."""
+    """A chat state machine with a subscription manager."""
 
     def __init__(self) -> None:
         self.chat = Chat()
@@ -72,7 +72,7 @@ class Node:
             self.feeds.on_applied([*commands, None], [*results, None])
 
     def end_turn(self) -> None:
-        """Turns, as long as one asks for the next."""
+        """Deliver events until no further flush is requested."""
         while self.turns:
             self.turns = 0
             self.feeds.push()
@@ -91,7 +91,7 @@ def follow(node: Node, reader: Reader, start: int = 0, topic: str = "hall") -> N
     node.end_turn()
 
 
-# --- At the node
+# Server side
 
 
 def test_a_follower_gets_what_is_there_and_then_what_comes() -> None:
@@ -288,11 +288,11 @@ def test_a_topic_that_cannot_be_read_costs_other_followers_nothing(monkeypatch: 
     assert bodies(other.take()) == ["message 0"]
 
 
-# --- Node and client together
+# Server and client together
 
 
 class FakeConnection:
-    """The client's end of a connection to one node."""
+    """A client connection that calls a replica directly."""
 
     def __init__(self, node: Node) -> None:
         self.node = node
@@ -306,7 +306,7 @@ class FakeConnection:
 
 
 class FakePool:
-    """A pool whose test decides which node is in use."""
+    """A connection pool whose current connection is set by the test."""
 
     def __init__(self) -> None:
         self.current: FakeConnection | None = None
@@ -380,7 +380,7 @@ def test_a_client_that_moves_between_replicas_gets_each_message_once_and_in_orde
                     pool.current.reader.is_blocked = rng.random() < 0.2
             case _:
                 clock.advance(PROBE_S * rng.random())
-    # The network heals, all replicas catch up: the client must have everything.
+    # Heal the network and let all replicas catch up. The client must then have every event.
     if pool.current is None:
         move()
     assert pool.current is not None
@@ -443,7 +443,7 @@ def test_a_silent_node_is_asked_again() -> None:
     feed.close()
 
 
-# --- Answers that wait
+# Reply delay
 
 
 def test_delayed_answers_leave_in_order_after_the_delay() -> None:
@@ -467,5 +467,5 @@ def test_delayed_answers_leave_in_order_after_the_delay() -> None:
 
 
 def test_posted_is_small() -> None:
-    """Results of posts are kept for each session: they must not grow with the message."""
+    """Bound the size of a post's result, which is cached in each session."""
     assert len(msgspec.msgpack.encode(Posted(2**40))) < 20

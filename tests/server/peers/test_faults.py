@@ -1,4 +1,4 @@
-"""The message-fault layer: rules in text and JSON, fates, and that the same seed gives the same ones."""
+"""Tests for fault rule parsing and deterministic fault injection."""
 
 import random
 from typing import Any
@@ -31,7 +31,7 @@ def layer(*rules: str, seed: int = 1, now_ms: int = 0) -> FaultLayer:
 
 
 def arrivals(faults: FaultLayer, count: int, every_ms: int = 1) -> list[tuple[int, int]]:
-    """(arrival, number) of messages from 1 to 2, in the order of arrival; equal times in the order of sending."""
+    """Send messages from node 1 to node 2, and return (arrival time, index) pairs in delivery order."""
     found = []
     for number in range(count):
         now = number * every_ms

@@ -1,4 +1,4 @@
-"""The life of the stream that we dial: the table at the top of `paxos_twisted.server.peers.link`, row by row."""
+"""Tests for each transition of the outbound peer link's state machine."""
 
 from typing import Any
 
@@ -19,7 +19,7 @@ UP, LOST, REFUSED = (TWO, LinkState.UP), (TWO, LinkState.LOST), (TWO, LinkState.
 
 
 class Dialled:
-    """The link from node 1 to node 2."""
+    """The link from node 1 to node 2, with a fake clock and sockets."""
 
     def __init__(self) -> None:
         self.shell = Shell()
@@ -311,7 +311,7 @@ def test_a_stopped_link_says_and_does_nothing_more(phase: Phase) -> None:
         transport.lose()
     elif phase is Phase.DIALLING:
         assert dialled.shell.sockets.attempts[-1].is_given_up
-        late = dialled.connect()  # it was too late to give up
+        late = dialled.connect()  # The connection completes despite the cancellation.
         assert late.is_aborted
         late.lose()
     dialled.pass_time(60)

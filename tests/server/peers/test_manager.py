@@ -1,4 +1,4 @@
-"""Messages between nodes: encoded once, counted, checked against who may say them, and faulted on order."""
+"""Tests for sending, receiving and fault injection in the peer manager."""
 
 import random
 from typing import Any
@@ -31,7 +31,7 @@ from tests.server.helpers import (
 
 
 def started() -> tuple[Shell, FakeTransport, FakeTransport]:
-    """A node whose links to both peers are up."""
+    """Return a server and its established outbound connections to nodes 2 and 3."""
     shell = Shell()
     shell.links.start()
     return shell, shell.link_up(TWO), shell.link_up(THREE)
@@ -167,7 +167,7 @@ def test_a_new_stream_of_a_peer_replaces_the_old_one() -> None:
 def test_a_peer_that_dials_us_is_dialled_at_once() -> None:
     shell = Shell()
     shell.links.start()
-    for _ in range(8):  # until the wait between two attempts is long
+    for _ in range(8):  # Let the backoff grow.
         attempt = [attempt for attempt in shell.sockets.attempts if attempt.port == 7102][-1]
         attempt.fail(ConnectionRefusedError())
         shell.clock.advance(1)
@@ -208,7 +208,7 @@ def test_strangers_with_ids_of_no_member_are_not_remembered() -> None:
     assert shell.links.rejections() == []
 
 
-# Faults
+# Fault injection
 
 
 @pytest.mark.parametrize(
@@ -244,7 +244,7 @@ def test_a_message_that_is_not_delayed_does_not_overtake_one_that_is_due_now() -
     shell, two, _ = started()
     faulty(shell, "1->2 kinds=Accept delay=50ms")
     shell.links.send((TWO,), accept(ME))
-    shell.clock.rightNow += 0.05  # the timer has not run yet
+    shell.clock.rightNow += 0.05  # Advance the time without running timers.
     shell.links.send((TWO,), learn(ME))
     shell.end_turn()
     assert two.heard() == [encode(accept(ME)), encode(learn(ME))]

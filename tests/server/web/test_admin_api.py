@@ -1,4 +1,4 @@
-"""A node gives no backup that looks good and is not."""
+"""Tests that a node does not serve empty or possibly stale backups."""
 
 from typing import Any
 from unittest.mock import Mock

@@ -1,4 +1,4 @@
-"""The record of orders outlasts the process, and never ends it."""
+"""Tests for audit log persistence and error handling."""
 
 from pathlib import Path
 

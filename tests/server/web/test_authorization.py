@@ -1,4 +1,4 @@
-"""A node that has left does not hear who is logged out."""
+"""Tests for data access on a removed node, which no longer learns of revocations."""
 
 from unittest.mock import Mock
 
@@ -34,7 +34,7 @@ def test_one_that_has_missed_its_removal_gives_the_old_members_nothing() -> None
     participation = parts.driver.participation
     participation.standing = Standing(forgotten="the members are others", seats=seats)
     guard = Guard(lambda: parts, Mock(), Users)
-    participation.identity = "disk 4"  # it has seen the seal that names these
+    participation.identity = "disk 4"  # Not in the list, so the node has applied its own removal.
     guard.check(other, "", "backup")
     participation.identity = "disk 1"
     with pytest.raises(Refusal, match="is no member any more"):

@@ -1,4 +1,4 @@
-"""The HTTP port, asked over an in-memory connection: what each path answers, and what it refuses."""
+"""Tests for the HTTP endpoints and their limits, over in-memory connections."""
 
 import json
 from collections.abc import Callable, Iterator
@@ -33,13 +33,13 @@ class Answer(NamedTuple):
 
 
 class Wire(StringTransport):
-    """A connection whose end can be seen."""
+    """A string transport that records whether it was aborted."""
 
     aborted = False
 
     def __init__(self) -> None:
         super().__init__()
-        self._lenient = True  # like TCP: it may be told to pause although it is about to close
+        self._lenient = True  # Like TCP, allow pausing while disconnecting.
 
     def abortConnection(self) -> None:
         self.aborted = True
@@ -47,7 +47,7 @@ class Wire(StringTransport):
 
 
 class Node:
-    """A site and what it was given; change `reason`, `status` and `actions` to play a node."""
+    """The node behind a test site. Set `reason`, `status` and `result` to control its responses."""
 
     def __init__(self) -> None:
         self.clock = Clock()
@@ -56,7 +56,7 @@ class Node:
         self.orders: list[dict[str, Any]] = []
         self.result: Any = {"done": True}
         self.closed: list[str] = []
-        """Why connections were closed."""
+        """The reason code for each aborted connection."""
 
     def site(self) -> Factory:
         registry = CollectorRegistry()
@@ -127,7 +127,7 @@ AS_JSON = {"Content_Type": "application/json"}
 
 @pytest.fixture
 def failures() -> Iterator[list[str]]:
-    """What was logged with a failure."""
+    """Collect the messages of logged failures."""
     seen: list[str] = []
 
     def observe(event: dict[str, Any]) -> None:
@@ -139,7 +139,7 @@ def failures() -> Iterator[list[str]]:
     globalLogPublisher.removeObserver(observe)
 
 
-# Pages
+# Endpoints
 
 
 def test_metrics_are_shown_in_the_text_format(node: Node) -> None:
@@ -197,7 +197,7 @@ def test_status_that_comes_too_late_is_dropped(node: Node, failures: list[str]) 
 @pytest.mark.parametrize("is_late", [False, True], ids=["at once", "later"])
 def test_failing_page_is_a_500_and_is_logged(node: Node, failures: list[str], is_late: bool) -> None:
     error = RuntimeError("a bug in it")
-    node.status = fail(error) if is_late else error  # one that nobody takes would be logged in some later test
+    node.status = fail(error) if is_late else error  # An unused failed Deferred would be logged in a later test.
     got = node.ask("GET", "/status")
     assert got[::2] == (500, "the node could not make this page; its log says why\n")
     assert failures == ["a bug in it"]
@@ -247,7 +247,7 @@ def test_wrong_method_is_a_405_with_a_sentence(node: Node, method: str, path: st
     assert node.orders == []
 
 
-# Orders
+# Admin requests
 
 
 def test_an_order_is_done(node: Node) -> None:
@@ -436,7 +436,7 @@ def test_a_request_has_to_be_complete_in_time_however_it_trickles(node: Node) ->
 def test_an_answer_has_to_be_read_in_time(node: Node) -> None:
     protocol, wire = node.connect()
     protocol.dataReceived(HEALTH)
-    assert wire.disconnecting  # once it is read
+    assert wire.disconnecting  # The close waits for the client to read.
     node.clock.advance(HTTP_ANSWER_S)
     assert wire.aborted
     assert node.closed == ["slow"]
@@ -484,7 +484,7 @@ def test_a_page_that_takes_no_time_is_always_new() -> None:
 
 
 class SlowPage:
-    """Each of its parts takes a turn."""
+    """An incremental response in which each chunk uses a full rendering slice."""
 
     def __init__(self, *parts: bytes | Exception) -> None:
         self.clock = Clock()

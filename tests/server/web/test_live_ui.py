@@ -1,4 +1,4 @@
-"""A browser may ask all nodes for the live page, whatever their addresses are."""
+"""Tests for the live UI's content security policy."""
 
 from pathlib import Path
 from unittest.mock import Mock

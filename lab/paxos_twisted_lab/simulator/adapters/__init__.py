@@ -1,4 +1,4 @@
-"""The engines in the simulator, by the name that the cluster configuration gives them."""
+"""Simulator adapters for the engines, by configuration name."""
 
 from typing import Any, Final
 

@@ -1,4 +1,4 @@
-"""What the simulator must know of an engine: how it is checked, who leads, how long it may take."""
+"""The interface through which the simulator configures, inspects and checks an engine."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
@@ -15,52 +15,52 @@ ItsSettings = TypeVar("ItsSettings")
 
 
 class Subject(ABC, Generic[Its, ItsSettings]):
-    """One engine, and its settings."""
+    """The engine-specific part of the simulator."""
 
     name: ClassVar[str]
-    """As in the cluster configuration."""
+    """The engine's name in the cluster configuration."""
     settings: ClassVar[Any]
-    """The engine's settings in runs that do not draw them: shorter times than the defaults, in the same relations."""
+    """Default simulation settings, with proportionally shorter timeouts than in production."""
     message_kinds: ClassVar[tuple[tuple[str, ...], ...]]
-    """Message types that a message fault may single out: what overtakes what matters more than how late all is."""
+    """Groups of message types that a fault can target, to reorder them relative to other messages."""
     proposals: ClassVar[tuple[str, ...]]
-    """Messages that carry new commands: a node that limps reaches only some of the others with them."""
+    """The message types that carry new commands, which partial-broadcast faults target."""
     has_leader: ClassVar[bool] = True
 
     @abstractmethod
     def invariants(
         self, nodes: Sequence[NodeId], model: Model, application: Application, settings: ItsSettings
     ) -> Invariants:
-        """The checks, for one cluster that runs `application` (an empty one) with these settings of the engine."""
+        """Create the invariant checker for a cluster, given a fresh instance of its `application`."""
 
     @abstractmethod
     def leader(self, engines: Mapping[NodeId, Its]) -> NodeId | None:
-        """Which of the running engines leads, seen from outside; None when none does, or when the engine has none."""
+        """Return the leader among the running engines, or None if there is none."""
 
     def term(self, engine: Its) -> int:
-        """A number that grows with each change of the leader."""
+        """Return a number that increases with each leader change."""
         return 0
 
     @abstractmethod
     def describe(self, engine: Its) -> str:
-        """The state of an engine in a few words."""
+        """Summarize an engine's state in one line."""
 
     @abstractmethod
     def kept_bytes(self, engine: Its) -> tuple[int, int]:
-        """Bytes of commands in its memory: those that it cannot apply yet, and those that it keeps for others."""
+        """Return the sizes of the unapplied and the applied commands that an engine holds in memory."""
 
     @abstractmethod
     def election_ms(self, settings: ItsSettings) -> int:
-        """How long it may take, after the last fault, until commands are taken again."""
+        """Return the maximum time from the last fault until the cluster accepts commands again."""
 
     @abstractmethod
     def draw_settings(self, rand: Callable[[], float]) -> ItsSettings:
-        """Settings of a run of the swarm."""
+        """Generate random settings for a swarm run."""
 
     def window(self, settings: ItsSettings) -> int:
-        """How many commands may be under way at a time."""
+        """Return the maximum number of in-flight commands."""
         return 64
 
     def survives_rot(self, settings: ItsSettings) -> bool:
-        """Whether a cluster gets over one node that must keep silent about what has rotted on its disk."""
+        """Return whether the cluster stays available while one node abstains because of log corruption."""
         return True

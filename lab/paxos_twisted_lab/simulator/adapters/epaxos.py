@@ -1,18 +1,12 @@
-"""EPaxos in the simulator: what its replicas have stored and said, instance by instance.
+"""The simulator adapter and invariant checker for EPaxos.
 
-EA is broken by a decision without votes for it (a fast quorum that pre-accepted exactly what the owner had sent, or a
-majority that accepted it in one ballot), and by two decisions of one instance.
-
-EV is broken by two decided instances that interfere when neither is among the dependencies of the other.
-
-EX is broken when interfering commands run in different orders, see `paxos_twisted_lab.simulator.adapters.order`, or
-when a command runs more often than it is decided.
-
-ONE is broken by two proposals in one instance and ballot; by a ballot or an instance that somebody else uses than its
-owner, or another incarnation of it.
-
-PRO is broken by an answer that a crash would take back; by a ballot or a vote that falls; by an answer to Prepare that
-hides a vote; by a second answer to PreAccept.
+* Agreement: an instance commits one value, backed by a fast quorum of unchanged pre-accepts or by a majority of accepts
+  in one ballot.
+* Visibility: of two committed instances that interfere, at least one depends on the other.
+* Execution order: interfering commands execute in the same order everywhere, and no more often than they commit.
+* Unique proposals: each ballot of an instance has one value and is used by one incarnation of its owner.
+* Promise integrity: replies reflect durable state, ballots and votes never regress, a PrepareReply omits no vote, and a
+  pre-accept never changes.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -71,16 +65,16 @@ SETTINGS = Settings(
     catch_up_ms=60,
     hold_ms=300,
 )
-"""Shorter than the defaults, in the same relations."""
+"""Simulation settings, with proportionally shorter timeouts than in production."""
 
 InstanceId = tuple[int, Slot]
 
 FAST = -1
-"""Stands for the ballot of a decision that has a fast quorum and nothing else."""
+"""Pseudo-ballot for a commit that is backed only by a fast quorum."""
 
 
 class Value(NamedTuple):
-    """What an instance is decided to be. The commands are those that its owner began it with, or none."""
+    """An instance's attributes, and whether a no-op replaces its commands."""
 
     deps: tuple[int, ...]
     seq: int
@@ -88,17 +82,16 @@ class Value(NamedTuple):
 
 
 class Begun(NamedTuple):
-    """What an owner has sent."""
+    """The contents of an instance's PreAccept."""
 
     deps: tuple[int, ...]
     seq: int
     body: bytes
     size: int
-    """Number of commands."""
 
 
 class Touch(NamedTuple):
-    """What the commands of an instance touch, worked out from the application's footprints alone."""
+    """An instance's access set, computed from the application's footprints independently of the engine."""
 
     reads: frozenset[Any]
     writes: frozenset[Any]
@@ -106,7 +99,7 @@ class Touch(NamedTuple):
     writes_all: bool
 
     def interferes(self, other: "Touch") -> bool:
-        """Whether their order can matter."""
+        """Return whether the execution order of the two instances can matter."""
         if self.writes_all or other.writes_all:
             return True
         if (self.reads_all and other.writes_a_key) or (other.reads_all and self.writes_a_key):
@@ -119,36 +112,36 @@ class Touch(NamedTuple):
 
     @property
     def writes_a_key(self) -> bool:
-        """Whether it changes any data, and not only the sessions of its clients."""
+        """Whether the instance writes application data, as opposed to only sessions."""
         return any(key[0] == "key" for key in self.writes)
 
 
 class EPaxosInvariants(PartialOrderInvariants):
-    """Votes, ballots and dependencies."""
+    """Checker for the votes, ballots and dependencies of an EPaxos cluster."""
 
     def __init__(self, nodes: Sequence[NodeId], model: Model, application: Application) -> None:
         super().__init__(nodes, model, application.footprint)
         self.fast_size = fast_quorum(len(nodes))
         self.begun: dict[InstanceId, Begun] = {}
         self.owners: dict[tuple[int, Slot, int], int] = {}
-        """(replica, slot, ballot) -> incarnation of the node that used it."""
+        """The incarnation that used each `(replica, slot, ballot)`."""
         self.proposed: dict[InstanceId, dict[int, Value]] = {}
-        """What was to be accepted, by ballot."""
+        """The value proposed in each ballot of each instance."""
         self.pre_accepts: dict[InstanceId, dict[NodeId, tuple[tuple[int, ...], int]]] = {}
-        """What each replica has durably pre-accepted."""
+        """Each node's durable pre-accept vote for each instance."""
         self.accepts: dict[InstanceId, dict[NodeId, dict[int, Value]]] = {}
-        """What each replica has durably accepted, by ballot."""
+        """Each node's durable accept votes for each instance, by ballot."""
         self.ballots: dict[tuple[NodeId, InstanceId], int] = {}
-        """The ballot that a replica has durably joined."""
+        """The highest ballot that each node has durably joined for each instance."""
         self.forgetful: set[NodeId] = set()
-        """Replicas that have said that they have lost some of their answers."""
+        """Nodes that have reported lost votes."""
         self.decided: dict[InstanceId, Value] = {}
         self.decided_in: dict[InstanceId, int] = {}
-        """In which ballot; 0 for a fast quorum, too."""
+        """The ballot in which each instance committed. The fast path counts as ballot 0."""
         self.fast = 0
-        """Decisions that had a fast quorum and nothing else."""
+        """The number of commits backed only by a fast quorum."""
         self.decided_times: dict[tuple[int, int], int] = {}
-        """(client, seq) -> in how many decided instances the request stands."""
+        """The number of committed instances that contain each `(client, seq)` request."""
         self._touches: dict[InstanceId, Touch] = {}
         self._by_key: dict[Any, list[InstanceId]] = {}
         command_type = request_type(application.op_type, application.series_type)
@@ -157,19 +150,19 @@ class EPaxosInvariants(PartialOrderInvariants):
         ).decode
 
     def go_on(self, before: Invariants) -> None:
-        """As in the base class. Instances begin anew."""
+        """Carry the commit counts over from the previous epoch. Instance numbering restarts."""
         super().go_on(before)
         assert isinstance(before, EPaxosInvariants)
         self.decided_times = before.decided_times
 
     def owner(self, replica: int) -> NodeId:
-        """The node with this number."""
+        """Return the node ID for a replica index."""
         return self.nodes[replica]
 
-    # ---- messages
+    # Messages
 
     def on_send(self, node: NodeId, message: Any) -> None:
-        """ONE, VAL, PRO and EA for what leaves a node."""
+        """Check an outgoing message against the sender's durable state and all earlier proposals."""
         match message:
             case Census():
                 self.forgetful.add(node)
@@ -225,7 +218,7 @@ class EPaxosInvariants(PartialOrderInvariants):
         self.begin(node, where, Begun(message.deps, message.seq, message.body, message.count))
 
     def begin(self, node: NodeId, where: InstanceId, begun: Begun) -> None:
-        """ONE and VAL: the owner begins an instance, in a message or for itself."""
+        """Record a proposal seen in a message or log record, and check that it is valid and unique."""
         known = self.begun.get(where)
         if known is None:
             for raw in split_run(begun.body, begun.size):
@@ -243,7 +236,7 @@ class EPaxosInvariants(PartialOrderInvariants):
             raise Violation(f"EA: node {node} proposes other commands than the owner's [{message!r}]")
 
     def _is_alone_with(self, where: InstanceId, node: NodeId) -> bool:
-        """Nobody else has ever voted for this instance: it cannot be decided, and may be forgotten after a loss."""
+        """Return whether only `node` has voted for the instance, in which case losing that vote is safe."""
         voters = self.pre_accepts.get(where, {}).keys() | self.accepts.get(where, {}).keys()
         return voters == {node}
 
@@ -276,10 +269,10 @@ class EPaxosInvariants(PartialOrderInvariants):
         elif pre_accepted is not None and not (node in self.forgetful and self._is_alone_with(where, node)):
             self.broken_promise(f"PRO: node {node} hides that it has pre-accepted {pre_accepted!r}, in {reply!r}")
 
-    # ---- the disk
+    # Log records
 
     def on_record(self, node: NodeId, record: Record) -> None:
-        """PRO for what is durable."""
+        """Check a record that has become durable."""
         match record:
             case Cell():
                 self._on_cell(node, record)
@@ -292,7 +285,7 @@ class EPaxosInvariants(PartialOrderInvariants):
     def _on_cell(self, node: NodeId, cell: Cell) -> None:
         where = (cell.replica, cell.slot)
         ballot = self.ballots.get((node, where), 0)
-        if cell.bal < ballot and cell.status < COMMITTED:  # whoever knows the decision needs no ballot any more
+        if cell.bal < ballot and cell.status < COMMITTED:  # The ballot is irrelevant after the commit.
             self.broken_promise(f"PRO: the durable ballot of node {node} in instance {where} falls to {cell.bal}")
         self.ballots[node, where] = max(cell.bal, ballot)
         value = Value(cell.deps, cell.seq, cell.is_noop)
@@ -309,17 +302,17 @@ class EPaxosInvariants(PartialOrderInvariants):
             if votes and max(votes) > cell.vbal:
                 self.broken_promise(f"PRO: the vote of node {node} in {where} falls to ballot {cell.vbal}")
             if cell.vbal % ROUND_STRIDE == node or (cell.vbal == 0 and self.owner(cell.replica) == node):
-                self._propose(node, where, cell.vbal, value)  # to itself: no message need have left yet
+                self._propose(node, where, cell.vbal, value)  # A local vote can precede the Accept.
             elif self.proposed.get(where, {}).get(cell.vbal) != value:
                 raise Violation(f"VAL: node {node} accepts in {where} what nobody has proposed: {cell!r}")
             votes[cell.vbal] = value
         elif cell.status > ACCEPTED:
             self.decide(node, where, value)
 
-    # ---- decisions
+    # Commits
 
     def decide(self, node: NodeId, where: InstanceId, value: Value) -> None:
-        """EA and EV: somebody says, or writes, that an instance is decided."""
+        """Check a sent or logged commit for agreement and visibility."""
         known = self.decided.get(where)
         if known is not None:
             if known != value:
@@ -357,7 +350,7 @@ class EPaxosInvariants(PartialOrderInvariants):
             self._by_key.setdefault(key, []).append(where)
 
     def _deciding_ballot(self, where: InstanceId, value: Value) -> int | None:
-        """The lowest ballot in which this value has a quorum of durable votes; `FAST`; None when it has nowhere."""
+        """Return the lowest ballot with a durable quorum for `value`, or else `FAST_PATH_BALLOT` or None."""
         voters: dict[int, int] = {}
         for votes in self.accepts.get(where, {}).values():
             for ballot, vote in votes.items():
@@ -366,7 +359,7 @@ class EPaxosInvariants(PartialOrderInvariants):
         accepted = [ballot for ballot, count in voters.items() if count >= self.quorum_size]
         if accepted:
             return min(accepted)
-        # Only the owner makes a fast quorum a decision. While it has not, others may still decide otherwise.
+        # Only the command leader can commit on the fast path. Until it does, a recovery may choose another value.
         begun = self.begun.get(where)
         pre_accepts = self.pre_accepts.get(where, {})
         if begun is None or value != Value(begun.deps, begun.seq, False) or self.owner(where[0]) not in pre_accepts:
@@ -394,7 +387,7 @@ class EPaxosInvariants(PartialOrderInvariants):
         return Touch(frozenset(reads), frozenset(writes), reads_all, writes_all)
 
     def _neighbours(self, touch: Touch) -> set[InstanceId]:
-        """Decided instances that may interfere."""
+        """Return the committed instances that may interfere with `access`."""
         if touch.reads_all or touch.writes_all:
             return set(self._touches)
         found = {where for key in touch.reads | touch.writes for where in self._by_key.get(key, ())}
@@ -402,7 +395,7 @@ class EPaxosInvariants(PartialOrderInvariants):
         return found
 
     def on_command(self, node: NodeId, command: Command[Any] | Series[Any], times: int) -> None:
-        """EX: a command runs only where it is decided."""
+        """Check that a command is not executed more often than it is committed."""
         where = (command.client, command.seq)
         if times > self.decided_times.get(where, 0):
             self._find_decisions(node)
@@ -413,8 +406,11 @@ class EPaxosInvariants(PartialOrderInvariants):
             )
 
     def _find_decisions(self, node: NodeId) -> None:
-        """A node that is alone may execute what it decided before it has told anybody, and before its disk knows.
-        Not on the fast path: only the owner's record decides there. Without it a recovery may choose a no-op."""
+        """Infer commits from durable accept quorums, since a node can execute before it sends or logs the commit.
+
+        This does not apply to the fast path. Until the command leader's commit is durable, a recovery may choose a
+        no-op.
+        """
         for where in self.begun:
             if where in self.decided:
                 continue
@@ -426,7 +422,7 @@ class EPaxosInvariants(PartialOrderInvariants):
 
 
 class EPaxosSubject(Subject[EPaxos, Settings]):
-    """See `Subject`."""
+    """The simulator adapter for EPaxos."""
 
     name = "epaxos"
     settings = SETTINGS
@@ -446,42 +442,42 @@ class EPaxosSubject(Subject[EPaxos, Settings]):
     def invariants(
         self, nodes: Sequence[NodeId], model: Model, application: Application, settings: Settings
     ) -> EPaxosInvariants:
-        """Votes, ballots and dependencies."""
+        """Create the EPaxos invariant checker."""
         return EPaxosInvariants(nodes, model, application)
 
     def leader(self, engines: Mapping[NodeId, EPaxos]) -> NodeId | None:
-        """There is none."""
+        """Return None, because EPaxos has no leader."""
         return None
 
     def describe(self, engine: EPaxos) -> str:
-        """How far it is."""
+        """Summarize the replica's readiness, backlog and execution position."""
         return f"lacks {engine.lack or None} waiting {engine.waiting} executed {engine.adu}"
 
     def kept_bytes(self, engine: EPaxos) -> tuple[int, int]:
-        """Instances that are not executed, and those that are."""
+        """Return the sizes of the unexecuted and the executed instances in memory."""
         executed = sum(len(instance.body) for instance in engine.grid if instance.status == EXECUTED)
         return engine.acceptor.open_bytes, executed
 
     def election_ms(self, settings: Settings) -> int:
-        """An owner that is gone must be missed; then its instances are recovered, and those that wait for them."""
+        """Return the time needed to detect a failed command leader and recover the affected instances."""
         delay = DELAY_GROWTH_MAX * settings.delay_ms + settings.delay_ms
         return delay + 4 * settings.recover_ms + 20 * settings.answer_ms
 
     def draw_settings(self, rand: Callable[[], float]) -> Settings:
-        """Thrifty or not."""
+        """Randomize thrifty mode, the heartbeat interval and the retransmission timeout."""
         return msgspec.structs.replace(
             SETTINGS, thrifty=rand() < 0.6, heartbeat_ms=50 + int(rand() * 50), answer_ms=60 + int(rand() * 100)
         )
 
 
 def evidence(cluster: "Cluster") -> EPaxosInvariants:
-    """What is known of a cluster that runs EPaxos."""
+    """Return the invariant checker of an EPaxos cluster."""
     assert isinstance(cluster.invariants, EPaxosInvariants)
     return cluster.invariants
 
 
 def engine_of(cluster: "Cluster", node: NodeId) -> EPaxos:
-    """The engine of a node that is up."""
+    """Return the engine of a running node."""
     engine = cluster.nodes[node].engine
     assert isinstance(engine, EPaxos)
     return engine

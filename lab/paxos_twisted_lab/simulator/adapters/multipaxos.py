@@ -1,10 +1,8 @@
-"""Multi-Paxos in the simulator: who leads, how long an election may take, and what its messages must not say.
+"""The simulator adapter and invariant checker for Multi-Paxos.
 
-| name | broken when |
-|--|--|
-| AGR | a slot has two values with a durable quorum of votes in one round each; a replica applies what has none |
-| ONE | two values are proposed in one (slot, round); a round is used by another node or incarnation than its own |
-| PRO | a durable round falls; a message speaks of a promise or vote that is not durable; a promise hides a vote |
+* Agreement: at most one value per slot gets a durable quorum of votes in a round, and only that value is applied.
+* Unique proposals: each `(slot, round)` has one value, and each round is used by one incarnation of its owner.
+* Promise integrity: a durable round never decreases, messages report only durable state, and promises omit no vote.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -46,21 +44,21 @@ SETTINGS = Settings(
     catch_up_ms=60,
     disk_slow_ms=300,
 )
-"""Shorter than the defaults, so that a run of a few virtual seconds holds many time-outs, with the same relations."""
+"""Simulation settings, with proportionally shorter timeouts so that a short run exercises many of them."""
 
 
 class VoterView(NodeView):
-    """What the world knows of an acceptor."""
+    """The checker's record of an acceptor's durable state."""
 
     def __init__(self) -> None:
         super().__init__()
         self.durable_rnd: Round = NO_ROUND
         self.newest: dict[Slot, Round] = {}
-        """Slot -> round of its newest durable vote."""
+        """The round of the latest durable vote for each slot."""
 
 
 class MultiPaxosInvariants(LogInvariants):
-    """Votes, rounds and promises."""
+    """Checker for the votes, rounds and promises of a Multi-Paxos cluster."""
 
     def __init__(self, nodes: Sequence[NodeId], model: Model) -> None:
         super().__init__(nodes, model)
@@ -68,32 +66,32 @@ class MultiPaxosInvariants(LogInvariants):
         self.views.update(self.voter_views)
         self.proposed: dict[tuple[Slot, Round], bytes] = {}
         self.voters: dict[tuple[Slot, Round], int] = {}
-        """Bit n: node n has a durable vote."""
+        """For each `(slot, round)`, a bitmask of the nodes with a durable vote."""
         self.chosen: dict[Slot, tuple[Round, bytes]] = {}
-        """Slots with a durable quorum of votes in one round: the lowest such round and its value."""
+        """For each chosen slot, the lowest round with a durable quorum and its value."""
         self.owners: dict[Round, int] = {}
-        """Round -> incarnation of its owner that used it."""
+        """The incarnation that used each round."""
         self.leading: set[Round] = set()
-        """Rounds in which some node said that it leads: their number tells of leader changes."""
+        """The rounds in which a node has announced itself as the leader."""
         self.prepare_slots: dict[Round, Slot] = {}
         self._runs: set[tuple[Slot, Round, bytes]] = set()
         self._rounds_by_slot: dict[Slot, list[Round]] = {}
-        self._told: Slot = NO_SLOT  # up to here it was said, rightly, that everything is decided
+        self._told: Slot = NO_SLOT
 
     def go_on(self, before: Invariants) -> None:
-        """As in the base class. Votes and rounds begin anew."""
+        """Continue the log of the previous epoch, with no votes or rounds."""
         super().go_on(before)
         self._told = len(self.commands) - 1
 
     @property
     def leader_changes(self) -> int:
-        """Rounds that were led, less the first."""
+        """The number of rounds that had a leader, excluding the first."""
         return max(len(self.leading) - 1, 0)
 
-    # ---- messages
+    # Messages
 
     def on_send(self, node: NodeId, message: Any) -> None:
-        """ONE, VAL and PRO for what leaves a node."""
+        """Check an outgoing message against the sender's durable state and all earlier proposals."""
         kind = type(message)
         if kind is Accept:
             self._on_accept(node, message)
@@ -131,7 +129,7 @@ class MultiPaxosInvariants(LogInvariants):
         self.propose(accept.slot, accept.rnd, accept.values, accept.count)
 
     def propose(self, slot: Slot, rnd: Round, values: bytes, count: int) -> None:
-        """ONE and VAL: the owner of `rnd` proposes these values, in a message or to itself."""
+        """Record a proposal seen in a message or local vote, and check that it is unique, valid and safe."""
         key = (slot, rnd, values)
         if key in self._runs:
             return
@@ -195,10 +193,10 @@ class MultiPaxosInvariants(LogInvariants):
                     f"PRO: node {node} promises round {rnd} and hides its vote of slot {slot}, round {vrnd}"
                 )
 
-    # ---- the disk
+    # Log records
 
     def on_record(self, node: NodeId, record: Record) -> None:
-        """AGR and PRO for records that a crash cannot take back any more."""
+        """Check a record that has become durable."""
         view = self.voter_views[node]
         kind = type(record)
         if kind is Voted:
@@ -219,7 +217,7 @@ class MultiPaxosInvariants(LogInvariants):
     def _on_vote(self, node: NodeId, view: VoterView, vote: Voted) -> None:
         rnd, slot = vote.rnd, vote.slot
         if rnd % ROUND_STRIDE == node:
-            self.propose(slot, rnd, vote.values, vote.count)  # to itself: no message need have left yet
+            self.propose(slot, rnd, vote.values, vote.count)  # A local vote can precede the Accept.
         for value in split_run(vote.values, vote.count):
             key = (slot, rnd)
             if self.proposed.get(key) != value:
@@ -246,10 +244,10 @@ class MultiPaxosInvariants(LogInvariants):
                         f"AGR: slot {slot} is chosen in round {rnd}, and round {other} has proposed another value"
                     )
 
-    # ---- applying
+    # Applied commands
 
     def check_first(self, node: NodeId, slot: Slot, command: AnyCommand) -> None:
-        """AGR: a quorum has voted for it, in one round."""
+        """Check that a quorum durably voted for the command in one round."""
         chosen = self.chosen.get(slot)
         if chosen is None:
             raise Violation(
@@ -260,7 +258,7 @@ class MultiPaxosInvariants(LogInvariants):
 
 
 class MultiPaxosSubject(Subject[MultiPaxos, Settings]):
-    """See `Subject`."""
+    """The simulator adapter for Multi-Paxos."""
 
     name = "multipaxos"
     settings = SETTINGS
@@ -270,32 +268,32 @@ class MultiPaxosSubject(Subject[MultiPaxos, Settings]):
     def invariants(
         self, nodes: Sequence[NodeId], model: Model, application: Application, settings: Settings
     ) -> MultiPaxosInvariants:
-        """Votes and rounds."""
+        """Create the Multi-Paxos invariant checker."""
         return MultiPaxosInvariants(nodes, model)
 
     def leader(self, engines: Mapping[NodeId, MultiPaxos]) -> NodeId | None:
-        """The node that believes it leads, in the highest round."""
+        """Return the self-declared leader with the highest round, or None."""
         leaders = [(engine.round, node) for node, engine in engines.items() if engine.role == "leader"]
         return max(leaders)[1] if leaders else None
 
     def term(self, engine: MultiPaxos) -> int:
-        """The round."""
+        """Return the engine's round."""
         return engine.round
 
     def describe(self, engine: MultiPaxos) -> str:
-        """Role, leader, round."""
+        """Summarize the replica's role, leader, round and `adu`."""
         return f"{engine.role} follows {engine.leader} round {engine.round} adu {engine.adu}"
 
     def kept_bytes(self, engine: MultiPaxos) -> tuple[int, int]:
-        """Votes above a hole, and the log."""
+        """Return the sizes of the unapplied votes and of the decided log."""
         return engine.ahead_bytes, sum(len(run.body) for run in engine.runs)
 
     def election_ms(self, settings: Settings) -> int:
-        """The largest detector delay, a phase 1 that times out at its longest, the longest back-off."""
+        """Return the sum of the worst-case failure detection, phase 1 timeout and backoff."""
         return DELAY_GROWTH_MAX * settings.delay_ms + 10 * settings.phase1_ms + settings.delay_ms
 
     def draw_settings(self, rand: Callable[[], float]) -> Settings:
-        """Windows and both detectors."""
+        """Randomize the window, election policy, heartbeat interval and thrifty mode."""
         alpha = (1, 3, 8, 64, 64, 1024)[int(rand() * 6)]
         policy = "lab" if rand() < 0.12 else "sticky"
         heartbeat_ms = 50 + int(rand() * 50)
@@ -304,27 +302,27 @@ class MultiPaxosSubject(Subject[MultiPaxos, Settings]):
         )
 
     def window(self, settings: Settings) -> int:
-        """Alpha."""
+        """Return the pipeline window, `alpha`."""
         return settings.alpha
 
     def survives_rot(self, settings: Settings) -> bool:
-        """Not with the lab's detector, which has no answer to a leader that must keep silent."""
+        """Return False for the monarchical policy, which cannot replace a leader that must abstain."""
         return settings.policy != "lab"
 
 
 def evidence(cluster: "Cluster") -> MultiPaxosInvariants:
-    """What is known of a cluster that runs Multi-Paxos."""
+    """Return the invariant checker of a Multi-Paxos cluster."""
     assert isinstance(cluster.invariants, MultiPaxosInvariants)
     return cluster.invariants
 
 
 def engine_of(cluster: "Cluster", node: NodeId) -> MultiPaxos:
-    """The engine of a node that is up."""
+    """Return the engine of a running node."""
     engine = cluster.nodes[node].engine
     assert isinstance(engine, MultiPaxos)
     return engine
 
 
 def rounds_burnt(cluster: "Cluster") -> int:
-    """Counter of the highest round any node has prepared."""
+    """Return the counter part of the highest round that any node has used."""
     return max(evidence(cluster).owners, default=0) // ROUND_STRIDE

@@ -1,9 +1,8 @@
-"""Replicas that execute in different orders: what must be the same all the same. [rules 60, 73]
+"""Invariants for replicas that agree only on the order of interfering commands. [rules 60, 73]
 
-Two commands interfere when the order in which they run can matter. Interfering commands must run in the same order
-everywhere; then the order in which commands were executed *first*, by whichever replica, is an order that explains all
-results: whoever executes y as the first of all has executed whatever interferes with y and runs before it. So the model
-takes the commands in that order, and every replica's results are compared with it.
+The order in which commands are *first* executed, on any replica, is a valid serial order: the first replica to execute
+a command has already executed all of its interfering predecessors. The model applies commands in that order, and every
+replica's results are compared with the model's.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -21,30 +20,30 @@ from paxos_twisted_lab.simulator.invariants import Invariants, NodeView, Violati
 from paxos_twisted_lab.simulator.model import Model, ModelError
 
 Ident = tuple[int, int, int]
-"""(client, seq, how often this replica had executed that request before): a request may be committed twice."""
+"""A tuple of `(client, seq, earlier executions)`. The count is needed because a request can commit twice."""
 
 BARRIER_CLIENT = -1
-"""Stands for the client of a barrier, which has none; barriers are counted by their seq."""
+"""Pseudo-client for barriers, which are numbered in execution order."""
 
 
 class ReplicaView(NodeView):
-    """What a replica has executed."""
+    """The checker's record of the commands that a replica has executed."""
 
     def __init__(self) -> None:
         super().__init__()
         self.seen: dict[tuple[int, int], int] = {}
-        """(client, seq) -> how often."""
+        """The number of executions of each `(client, seq)` request."""
         self.writes: dict[Any, int] = {}
-        """Key -> how many of the executed commands write it."""
+        """The number of executed writes to each key."""
         self.all_sum = 0
-        """Names the set of executed commands: a sum over them."""
+        """An order-independent hash of all executed commands."""
         self.write_sum = 0
-        """The same for those that write some key of the application."""
+        """An order-independent hash of the executed commands that write application data."""
         self.count = 0
         self.barriers = 0
 
     def copy_from(self, other: "ReplicaView") -> None:
-        """Have executed what `other` has."""
+        """Replace the execution state with a copy of that in `other`."""
         self.applied = other.applied
         self.seen = dict(other.seen)
         self.writes = dict(other.writes)
@@ -55,20 +54,20 @@ class ReplicaView(NodeView):
 
 
 def operations_of(command: Command[Any] | Series[Any]) -> tuple[Any, ...]:
-    """What a client asks for in one request."""
+    """Return the operations in a request."""
     return tuple(command.ops) if isinstance(command, Series) else (command.op,)
 
 
 class PartialOrderInvariants(Invariants):
-    """EX, XO and EQ of replicas that agree on the order of interfering commands only."""
+    """Checker for execution order, exactly-once execution and state equality under a partial order."""
 
     def __init__(self, nodes: Sequence[NodeId], model: Model, footprint: Callable[[Any], Footprint]) -> None:
         super().__init__(nodes, model)
         self.views: dict[NodeId, ReplicaView] = {node: ReplicaView() for node in nodes}
         self.outcomes: dict[Ident, Any] = {}
-        """What each execution of each request gave: the same on every replica."""
+        """The result of each execution, which must be the same on every replica."""
         self.writers: dict[Any, list[Ident]] = {}
-        """Key -> the commands that write it, in their one order."""
+        """The global order of the writes to each key."""
         self._footprint = footprint
         self._places: dict[Ident, dict[Any, int]] = {}
         self._sums: dict[Ident, int] = {}
@@ -77,7 +76,7 @@ class PartialOrderInvariants(Invariants):
         self._contents: dict[int, str] = {}
 
     def go_on(self, before: Invariants) -> None:
-        """As in the base class: the one order goes on."""
+        """Carry the execution order over from the previous epoch."""
         super().go_on(before)
         assert isinstance(before, PartialOrderInvariants)
         self.outcomes, self.writers = before.outcomes, before.writers
@@ -85,31 +84,31 @@ class PartialOrderInvariants(Invariants):
         self._pictures = before._pictures
 
     def on_copied(self, node: NodeId, slot: Slot, digest: str) -> None:
-        """Others will have executed what this replica has."""
+        """Record the executed set of a state that is being copied to other nodes."""
         picture = ReplicaView()
         picture.copy_from(self.views[node])
         picture.applied = slot
         self._pictures[slot, digest] = picture
 
     def view(self, node: NodeId) -> ReplicaView:
-        """As in the base class."""
+        """Return the execution state of `node`."""
         return self.views[node]
 
     def has_executed(self, node: NodeId, client: int, seq: int) -> bool:
-        """At least once."""
+        """Return whether `node` has executed the request at least once."""
         return (client, seq) in self.views[node].seen
 
     def is_level(self, nodes: Iterable[NodeId]) -> bool:
-        """All have executed everything that anybody has."""
+        """Return whether all `nodes` have executed every command that any replica has."""
         total = len(self.outcomes)
         return all(self.views[node].count == total for node in nodes)
 
     def on_started(self, node: NodeId, incarnation: int) -> None:
-        """The state is empty, or will be that of the snapshot."""
+        """Reset the execution state of a restarted node."""
         self.views[node].copy_from(ReplicaView())
         super().on_started(node, incarnation)
 
-    # ---- executing
+    # Execution
 
     def on_applied(
         self,
@@ -118,7 +117,7 @@ class PartialOrderInvariants(Invariants):
         commands: Sequence[Command[Any] | Series[Any] | Own | None],
         results: list[Any],
     ) -> None:
-        """EX, XO and EQ; ADU for the local positions."""
+        """Check that applied commands have consecutive positions, a consistent order and correct results."""
         view = self.views[node]
         if slot != view.applied + 1:
             raise Violation(f"ADU: node {node} applies position {slot} after {view.applied}")
@@ -156,11 +155,13 @@ class PartialOrderInvariants(Invariants):
             raise Violation(f"{error} (node {node})") from error
 
     def on_command(self, node: NodeId, command: Command[Any] | Series[Any], times: int) -> None:
-        """A replica executes this command for the `times`-th time: may it?"""
+        """Check that `node` may execute `command` this many times. Subclasses override this hook."""
 
     def _check_place(self, node: NodeId, view: ReplicaView, ident: Ident, footprints: Sequence[Footprint]) -> None:
-        """EX: as many writers of each key before it as everywhere, and the same ones. `footprints`: of a series, those
-        of all its operations, which are one place in the order together."""
+        """Check that a command follows the same writes to its keys on every replica.
+
+        `footprints` has one entry per operation. All operations of a batch share one position in the order.
+        """
         everything = any(footprint.everything for footprint in footprints)
         writes = any(footprint.writes for footprint in footprints)
         mine = ("client", ident[0])
@@ -200,10 +201,10 @@ class PartialOrderInvariants(Invariants):
             view.write_sum += name
         view.count += 1
 
-    # ---- snapshots
+    # Snapshots
 
     def on_photograph(self, node: NodeId, tables: Sequence[Parts[Any, Any]]) -> None:
-        """EQ: replicas that have executed the same commands have the same state. And note what this picture shows."""
+        """Check that equal executed sets produce equal states, and record what the new snapshot covers."""
         view = self.views[node]
         contents = blake2b(msgspec.msgpack.encode([[*table.items()] for table in tables])).hexdigest()
         if self._contents.setdefault(view.all_sum, contents) != contents:
@@ -215,19 +216,19 @@ class PartialOrderInvariants(Invariants):
         self._begun[node, view.applied] = picture
 
     def on_record(self, node: NodeId, record: Record) -> None:
-        """A snapshot is durable."""
+        """Associate a durable snapshot with its executed set."""
         if type(record) is not SnapshotTaken:
             return
         view = self.views[node]
         view.snapshot = max(view.snapshot, record.slot)
         picture = self._begun.get((node, record.slot))
         if picture is None:
-            return  # it came from a peer
-        # The same position means other commands at another replica: who took the snapshot has said first what it shows.
+            return  # The snapshot came from a peer.
+        # A position covers different commands on each replica, so keep the entry from the snapshot's creator.
         self._pictures.setdefault((record.slot, record.digest), picture)
 
     def on_installed(self, node: NodeId, slot: Slot, digest: str, is_foreign: bool) -> None:
-        """The replica has executed now what the picture shows. Nothing that it had executed before may be missing."""
+        """Adopt a snapshot's executed set, which must include everything that the replica has executed."""
         view = self.views[node]
         picture = self._pictures.get((slot, digest))
         if picture is None:

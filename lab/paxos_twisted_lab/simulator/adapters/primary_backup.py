@@ -1,15 +1,11 @@
-"""Primary-backup in the simulator: one primary in each view, nothing acknowledged that the whole view does not hold.
+"""The simulator adapter and invariant checker for primary-backup replication.
 
-AGR is broken when a slot is applied that not all members of a view hold durably, as its primary gave it; when a later
-primary gives another command to it, or begins without it.
+* Agreement: a slot is applied only when it is durable on all members of a view, and later primaries preserve it.
+* Unique proposals: each view number has one view and one primary incarnation, which assigns one command per slot.
+* Promise integrity: acknowledgments reflect durable state, a node's durable view number never decreases, and it stores
+  no entries from older views.
 
-ONE is broken by two views of one epoch; by somebody else than its primary who speaks for an epoch, or by another
-incarnation of it; by two commands in one (slot, epoch).
-
-PRO is broken by an acknowledgement of what is not durable; when the durable epoch of a node falls; when it holds what
-the primary of an older one gave.
-
-The view log inside is Multi-Paxos and is checked as such.
+The embedded view log is checked with the Multi-Paxos invariants.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -38,17 +34,17 @@ if TYPE_CHECKING:
     from paxos_twisted_lab.simulator.cluster import Cluster
 
 SETTINGS = Settings(**{name: getattr(VIEW_SETTINGS, name) for name in VIEW_SETTINGS.__struct_fields__})
-"""As for Multi-Paxos."""
+"""The same simulation settings as for Multi-Paxos."""
 
 
 class ViewLogInvariants(MultiPaxosInvariants):
-    """Of the Multi-Paxos part that decides views."""
+    """Checker for the embedded Multi-Paxos instance that decides views."""
 
     def check_sent(self, raw: bytes, where: str) -> None:
-        """What is proposed there, the nodes propose themselves."""
+        """Skip the validity check, because view changes come from nodes instead of clients."""
 
     def on_kept(self, node: NodeId, kept: ViewKept) -> None:
-        """A node has forgotten how views were decided, up to a slot."""
+        """Check that a view log snapshot preserves the node's promised round."""
         view = self.voter_views[node]
         if kept.rnd < view.durable_rnd:
             self.broken_promise(
@@ -56,7 +52,7 @@ class ViewLogInvariants(MultiPaxosInvariants):
             )
 
     def on_record(self, node: NodeId, record: Record) -> None:
-        """As in the base class; but a node that truncates its log writes votes of the past again."""
+        """Check a durable record, ignoring old votes that are rewritten during compaction."""
         is_repeated = isinstance(record, Voted) and all(
             self.voters.get((slot, record.rnd), 0) >> node & 1
             for slot in range(record.slot, record.slot + record.count)
@@ -65,7 +61,7 @@ class ViewLogInvariants(MultiPaxosInvariants):
             super().on_record(node, record)
 
     def on_told(self) -> None:
-        """All that is decided without a hole may be applied, and so forgotten, anywhere."""
+        """Treat the chosen prefix as applied on every node, so that any of them may compact it."""
         slot = -1
         while slot + 1 in self.chosen:
             slot += 1
@@ -74,58 +70,58 @@ class ViewLogInvariants(MultiPaxosInvariants):
 
 
 class PrimaryBackupInvariants(LogInvariants):
-    """Views, and who holds what."""
+    """Checker for the views and stored entries of a primary-backup cluster."""
 
     def __init__(self, nodes: Sequence[NodeId], model: Model, mode: str) -> None:
         super().__init__(nodes, model)
         self.is_safe = mode == SAFE
         self.split = ""
-        """Mode no-partitions: how it showed that two primaries had taken commands."""
+        """In no-partitions mode, the violation that revealed a split brain, or "" if there was none."""
         self.view_log = ViewLogInvariants(nodes, model)
         self.epochs: dict[Epoch, View] = {}
-        """Every view that anybody has heard of."""
+        """Every view seen in a message or record, by number."""
         self.served: dict[Epoch, NodeId] = {}
-        """Epoch -> who said that it serves in it."""
+        """The node that announced itself as the active primary of each view."""
         self.owners: dict[Epoch, int] = {}
-        """Epoch -> incarnation of its primary."""
+        """The incarnation of each view's primary."""
         self.given: dict[tuple[Slot, Epoch], bytes] = {}
-        """What the primary of an epoch gave to a slot."""
+        """The command assigned to each `(slot, view number)`."""
         self.held: dict[NodeId, set[tuple[Slot, Epoch]]] = {node: set() for node in nodes}
-        """What each node has ever held durably. (What it throws away later, it has still acknowledged rightly.)"""
+        """The entries that each node has ever stored durably. Discarding one does not invalidate its Ack."""
         self.durable_epoch: dict[NodeId, Epoch] = dict.fromkeys(nodes, 0)
         self.begun: dict[Epoch, Slot] = {}
-        """Epoch -> its primary held the slots below when it began."""
+        """The end (exclusive) of each primary's log when its view began."""
         self.committed_in: list[Epoch] = []
-        """By slot: the lowest epoch whose view held it when it was applied first."""
+        """For each slot, the lowest view whose members all stored it when it was first applied."""
         self._or_in: list[list[Epoch]] = []
-        """By slot: later epochs whose view held it then, too. An epoch in between may be heard of late."""
+        """For each slot, later views that could also have committed it, in case a view in between is seen late."""
 
     def go_on(self, before: Invariants) -> None:
-        """As in the base class. Views begin anew."""
+        """Continue the log of the previous epoch, with no views."""
         super().go_on(before)
         self.committed_in = [0] * len(self.commands)
         self._or_in = [[] for _ in self.commands]
 
     @property
     def leader_changes(self) -> int:
-        """How often the primary changed."""
+        """The number of times that the primary has changed."""
         primaries = [self.served[epoch] for epoch in sorted(self.served)]
         return sum(before != after for before, after in pairwise(primaries))
 
     def newest_view(self) -> View:
-        """The view of the highest epoch in which somebody serves."""
+        """Return the latest view that has had an active primary."""
         served = [epoch for epoch in self.served if epoch in self.epochs]
         return self.epochs[max(served)] if served else View(0, ())
 
     def on_started(self, node: NodeId, incarnation: int) -> None:
-        """As in the base class."""
+        """Record a new incarnation in both this checker and the view log's."""
         super().on_started(node, incarnation)
         self.view_log.on_started(node, incarnation)
 
-    # ---- messages
+    # Messages
 
     def on_send(self, node: NodeId, message: Any) -> None:
-        """ONE, VAL and PRO for what leaves a node."""
+        """Check an outgoing message against the sender's durable state and the known views."""
         match message:
             case Update():
                 self._own(node, message.epoch)
@@ -148,7 +144,7 @@ class PrimaryBackupInvariants(LogInvariants):
                 self.view_log.on_send(node, message.message)
 
     def _begin(self, epoch: Epoch, stop: Slot) -> None:
-        """The primary of `epoch` says what it had when it began."""
+        """Check that a new primary's log includes every slot committed in earlier views."""
         if epoch in self.begun:
             return
         self.begun[epoch] = stop
@@ -156,7 +152,7 @@ class PrimaryBackupInvariants(LogInvariants):
             if self.committed_in[slot] >= epoch:
                 continue
             later = [other for other in self._or_in[slot] if other >= epoch]
-            if later:  # so not before this one, of which nobody had heard then
+            if later:  # The slot must have committed in a later view instead.
                 self.committed_in[slot] = later[0]
             elif self.is_safe:
                 raise Violation(f"AGR: the primary of epoch {epoch} begins without slot {slot}, committed before")
@@ -197,17 +193,17 @@ class PrimaryBackupInvariants(LogInvariants):
                 )
 
     def _is_committed_behind_seal(self, slot: Slot) -> bool:
-        """Nobody applies such a slot, so it is not among `commands`. But a whole view holds it."""
+        """Return whether `slot` committed after a reconfiguration command, and so is never applied."""
         last: object = self.commands[-1] if self.commands else None
         return type(last) is Seal and any(self._is_held_by(view, slot) for view in self.epochs.values())
 
     def _is_held_by(self, view: View, slot: Slot) -> bool:
         return all((slot, view.epoch) in self.held[member] for member in view.members)
 
-    # ---- the disk
+    # Log records
 
     def on_record(self, node: NodeId, record: Record) -> None:
-        """PRO and AGR for what is durable."""
+        """Check a record that has become durable."""
         match record:
             case Held():
                 if record.epoch != self.durable_epoch[node]:
@@ -216,7 +212,7 @@ class PrimaryBackupInvariants(LogInvariants):
                         f"{self.durable_epoch[node]}"
                     )
                 view = self.epochs[record.epoch]
-                if view.primary == node:  # to itself: no message need have left yet
+                if view.primary == node:  # The local write can precede the Update.
                     self._give(node, record.slot, record.epoch, record.values, record.count)
                 for slot, value in enumerate(split_run(record.values, record.count), record.slot):
                     if self.given.get((slot, record.epoch)) != value:
@@ -227,7 +223,7 @@ class PrimaryBackupInvariants(LogInvariants):
                     self.broken_promise(
                         f"PRO: the durable epoch of node {node} falls from {self.durable_epoch[node]} to {record.epoch}"
                     )
-                if record.members:  # else only the epoch is left of a record that has rotted
+                if record.members:  # Only the view number survives from a corrupt record.
                     self._learn(View(record.epoch, record.members, record.nonce))
                 self.durable_epoch[node] = record.epoch
             case ViewLog():
@@ -237,11 +233,10 @@ class PrimaryBackupInvariants(LogInvariants):
             case _:
                 super().on_record(node, record)
 
-    # ---- applying
+    # Applied commands
 
     def on_applied(self, node: NodeId, slot: Slot, commands: Sequence[AnyCommand], results: list[Any]) -> None:
-        """As in the base class. Mode no-partitions promises nothing once there are two primaries: then that is noted,
-        and nothing is checked any more."""
+        """Check applied commands. In no-partitions mode, record the first violation and stop checking."""
         if self.split:
             return
         try:
@@ -252,17 +247,17 @@ class PrimaryBackupInvariants(LogInvariants):
             self.split = str(violation)
 
     def on_reply(self, node: NodeId, reply: Reply) -> None:
-        """As in the base class."""
+        """Check a client reply, unless a split brain has occurred."""
         if not self.split:
             super().on_reply(node, reply)
 
     def on_read(self, node: NodeId, slot: Slot, op: Any, client: int, result: Any) -> None:
-        """As in the base class, where one slot is the same on all nodes."""
+        """Check a read in safe mode, where a slot has the same contents on all nodes."""
         if self.is_safe:
             super().on_read(node, slot, op, client, result)
 
     def check_first(self, node: NodeId, slot: Slot, command: AnyCommand) -> None:
-        """AGR: every member of a view holds it, as the primary of that view gave it."""
+        """Check that all members of some view durably store the command."""
         value = encoded(command)
         lowest = self.committed_in[-1] if self.committed_in else 0
         contradiction = f"AGR: node {node} applies slot {slot}; there is no view whose members all hold that"
@@ -270,8 +265,8 @@ class PrimaryBackupInvariants(LogInvariants):
         for epoch, view in sorted(self.epochs.items()):
             if epoch < lowest or self.given.get((slot, epoch)) != value or not self._is_held_by(view, slot):
                 continue
-            # A later primary may have given the same command to the same slot, because its client has repeated it or
-            # because it had it from this epoch: then it need not have been committed in this one.
+            # A later primary may have assigned the same command to this slot, through inheritance or a client retry.
+            # The slot was then not necessarily committed in this view.
             later = [begun for begun, stop in self.begun.items() if begun > epoch and stop <= slot]
             if later:
                 contradiction = f"AGR: slot {slot} is committed in epoch {epoch}, and epoch {later[0]} began without it"
@@ -284,7 +279,7 @@ class PrimaryBackupInvariants(LogInvariants):
 
 
 class PrimaryBackupSubject(Subject[PrimaryBackup, Settings]):
-    """See `Subject`."""
+    """The simulator adapter for primary-backup replication."""
 
     name = "primary-backup"
     settings = SETTINGS
@@ -303,48 +298,47 @@ class PrimaryBackupSubject(Subject[PrimaryBackup, Settings]):
     def invariants(
         self, nodes: Sequence[NodeId], model: Model, application: Application, settings: Settings
     ) -> PrimaryBackupInvariants:
-        """Views and who holds what."""
+        """Create the primary-backup invariant checker."""
         return PrimaryBackupInvariants(nodes, model, settings.mode)
 
     def leader(self, engines: Mapping[NodeId, PrimaryBackup]) -> NodeId | None:
-        """The node that serves in the highest epoch."""
+        """Return the active primary with the highest view number, or None."""
         serving = [(engine.round, node) for node, engine in engines.items() if engine.role == "primary"]
         return max(serving)[1] if serving else None
 
     def term(self, engine: PrimaryBackup) -> int:
-        """The epoch."""
+        """Return the engine's view number."""
         return engine.round
 
     def describe(self, engine: PrimaryBackup) -> str:
-        """Role, view, how far it is."""
+        """Summarize the replica's role, view and log positions."""
         return (
             f"{engine.role} follows {engine.leader} view {engine.view.epoch} {engine.view.members} "
             f"entered {engine.entered.epoch} adu {engine.adu} held to {engine.log.end}"
         )
 
     def kept_bytes(self, engine: PrimaryBackup) -> tuple[int, int]:
-        """What is held above and below the last committed slot."""
+        """Return the sizes of the uncommitted and the committed entries in memory."""
         entries, ahead = engine.log.entries, engine.log.entries.above(engine.adu)
         ahead_bytes = sum(len(entry.body) for entry in ahead)
         return ahead_bytes, sum(len(entry.body) for entry in entries) - ahead_bytes
 
     def election_ms(self, settings: Settings) -> int:
-        """A primary that is gone must be missed, then the leader of the view log; then a view is asked for, perhaps by
-        somebody who is late in the queue."""
+        """Return the time needed to replace the view log's leader and then the primary, with staggered takeovers."""
         delay = DELAY_GROWTH_MAX * settings.delay_ms + settings.delay_ms
         return 2 * (delay + 10 * settings.phase1_ms) + 3 * settings.delay_ms
 
     def draw_settings(self, rand: Callable[[], float]) -> Settings:
-        """Windows."""
+        """Randomize the window and heartbeat interval."""
         alpha = (1, 3, 8, 64, 64, 1024)[int(rand() * 6)]
         return msgspec.structs.replace(SETTINGS, alpha=alpha, heartbeat_ms=50 + int(rand() * 50))
 
     def window(self, settings: Settings) -> int:
-        """Alpha."""
+        """Return the pipeline window, `alpha`."""
         return settings.alpha
 
 
 def evidence(cluster: "Cluster") -> PrimaryBackupInvariants:
-    """What is known of a cluster that runs primary-backup."""
+    """Return the invariant checker of a primary-backup cluster."""
     assert isinstance(cluster.invariants, PrimaryBackupInvariants)
     return cluster.invariants

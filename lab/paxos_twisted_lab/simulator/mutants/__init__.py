@@ -1,5 +1,7 @@
-"""The mutants, by engine. Importing this package registers them all. How they are run:
-`paxos_twisted_lab.simulator.mutation`."""
+"""Deliberate protocol bugs that the simulator must catch.
+
+Importing this package registers them, and `paxos_twisted_lab.simulator.mutation` runs them.
+"""
 
 from paxos_twisted_lab.simulator.mutants import (
     epaxos,

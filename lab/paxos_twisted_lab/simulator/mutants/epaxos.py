@@ -1,4 +1,4 @@
-"""Ways to break EPaxos, one rule each. Among them are the known defects of the original protocol. [rule 79]"""
+"""EPaxos mutants that each break one rule, including the known defects of the original protocol. [rule 79]"""
 
 from functools import partial
 from typing import Any
@@ -34,7 +34,7 @@ from paxos_twisted_lab.simulator.mutation import mutant
 
 epaxos = partial(mutant, engine="epaxos")
 
-# ---- persist, then promise
+# Durability before acknowledgment
 
 
 def _send_early(put: Any, kind: Any) -> None:
@@ -108,7 +108,7 @@ def _own_accept_late(put: Any) -> None:
     put(EPaxos, "on_tick", ticked)
 
 
-# ---- fast and slow path
+# Fast and slow paths
 
 
 @epaxos("epaxos-fast-quorum-too-small", "A fast quorum of seven is five: a majority is too few.", nodes=7)
@@ -205,7 +205,7 @@ def _silent_peer_blocks(put: Any) -> None:
 
 
 def _patient(next_step: Any) -> Any:
-    """Wait for all that were asked, however long."""
+    """Wrap `next_step` so that it waits indefinitely for every recipient of a PreAccept."""
 
     def mutated(self: Proposal, now_ms: int) -> Step:
         if not self.is_accepting and any(not self.has_answered(node) for node in self.asked):
@@ -216,7 +216,7 @@ def _patient(next_step: Any) -> Any:
     return mutated
 
 
-# ---- recovery
+# Recovery
 
 
 @epaxos(
@@ -346,7 +346,7 @@ def _speaks_too_soon(put: Any) -> None:
     put(Silence, "goal", property(lambda self: (-1,) * (len(self._others) + 1)))
 
 
-# ---- interference and execution
+# Interference and execution
 
 
 @epaxos("epaxos-clients-unordered", "The commands of one client interfere, whatever they touch. [rule 71]")

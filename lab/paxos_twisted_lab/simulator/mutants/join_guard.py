@@ -1,4 +1,4 @@
-"""Ways to let nodes vote that have forgotten something. The rules hold for all engines; these runs use Multi-Paxos."""
+"""Mutants that let a node vote after losing durable state. The rules are engine-independent."""
 
 from typing import Any
 
@@ -18,7 +18,7 @@ from paxos_twisted_lab.simulator.mutation import mutant
     harm="The node with another disk is never told that it may not take part. It waits for ever.",
 )
 def _another_disk_welcome(put: Any) -> None:
-    """A node with an empty or older disk has forgotten its votes. Here the others do not notice that."""
+    """Let peers accept a node that has lost its votes to an empty or outdated disk."""
 
     def mutated(self: Participation, peer: Peer, told: Introduction) -> None:
         if told.takes_part and self.takes_part:
@@ -31,7 +31,7 @@ def _another_disk_welcome(put: Any) -> None:
 
 @mutant("majority-begins", "A new cluster begins when all its nodes are there.", scenario="two-lost-disks")
 def _majority_begins(put: Any) -> None:
-    """Here a majority of nodes with empty disks begins a new cluster, without asking the rest."""
+    """Let a majority of nodes with empty disks bootstrap a new cluster without the rest."""
 
     def mutated(self: Participation) -> None:
         told = [peer.told for peer in self._peers.values() if peer.told is not None]
@@ -50,7 +50,7 @@ def _majority_begins(put: Any) -> None:
     scenario="lost-while-beginning",
 )
 def _begins_before_all_have_noted(put: Any) -> None:
-    """Here a new cluster begins before each node has written down which disks belong to it."""
+    """Bootstrap before every node has persisted the initial members' storage IDs."""
 
     def mutated(self: Participation) -> None:
         told = [peer.told for peer in self._peers.values() if peer.told is not None]
@@ -70,7 +70,7 @@ def _begins_before_all_have_noted(put: Any) -> None:
     scenario="copy-and-who-was-away",
 )
 def _copy_takes_part_at_once(put: Any) -> None:
-    """An older copy of a disk lacks the last votes. Here a node starts from one without asking all others."""
+    """Start from a disk copy, which may lack recent votes, without checking with all peers."""
     init = Participation.__init__
 
     def mutated(self: Participation, *, standing: Standing, place: str, **others: Any) -> None:
@@ -85,7 +85,7 @@ def _copy_takes_part_at_once(put: Any) -> None:
     scenario="copy-and-who-was-away",
 )
 def _one_word_for_everybody(put: Any) -> None:
-    """An older copy of a disk lacks the last votes. Here one other node may let it in, even one that was away."""
+    """Let a single peer admit an outdated disk copy, even a peer that was offline."""
     put(Participation, "_has_promised_nothing", lambda self: True)
 
 
@@ -95,7 +95,7 @@ def _one_word_for_everybody(put: Any) -> None:
     scenario="refused-for-good",
 )
 def _refusal_not_written_down(put: Any) -> None:
-    """A node with an older copy of its disk is shut out. Here it forgets that when it starts again."""
+    """Let a node with an outdated disk copy clear its fence by restarting."""
     save = Participation._save
 
     def mutated(self: Participation, standing: Standing) -> int:
@@ -111,7 +111,7 @@ def _refusal_not_written_down(put: Any) -> None:
     harm="Nobody refuses the older copy. It takes part, although it has forgotten its last votes.",
 )
 def _only_records_are_counted(put: Any) -> None:
-    """An older copy of a disk lacks the last votes. Here the others only look whether it has enough records."""
+    """Check a returning node's record count but not its incarnation history."""
 
     def mutated(seen: PeerSeen | None, peer: Introduction) -> str:
         return "" if seen is None or peer.progress >= seen.progress else "it has fewer records"

@@ -1,4 +1,4 @@
-"""Ways to change the members, or the version, wrongly."""
+"""Mutants that break membership changes and version upgrades."""
 
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -38,14 +38,14 @@ from paxos_twisted_lab.simulator.node import SimNode
     harm="A node applies commands that stand behind the seal. They do not fit its state, and it stops.",
 )
 def _behind_a_seal(put: Any) -> None:
-    """A seal is the command that ends a log when the members change. Here nodes also apply what stands behind it."""
+    """Keep applying commands after the reconfiguration command that ends the log."""
     on_sealed = SimNode.on_sealed
 
     def mutated(self: SimNode, seal: Seal) -> None:
         driver = self.driver
         assert driver is not None
         on_sealed(self, seal)
-        self.driver, driver.state.seal = driver, None  # it goes on until the next log is there
+        self.driver, driver.state.seal = driver, None  # Keep running until the next log is ready.
 
     put(SimNode, "on_sealed", mutated)
 
@@ -58,7 +58,7 @@ def _behind_a_seal(put: Any) -> None:
     harm="A node applies commands that stand behind the seal. Others stop before them, and have another state.",
 )
 def _seal_ends_no_run(put: Any) -> None:
-    """A seal is the command that ends a log when the members change. Here a node first applies all that it has."""
+    """Apply the rest of the current run after the reconfiguration command that ends the log."""
     apply = ReplicatedState.apply
 
     def mutated(self: ReplicatedState, slot: Slot, commands: Any) -> list[Any]:
@@ -95,7 +95,7 @@ def _epaxos_second_seal(put: Any) -> None:
 
 @mutant("new-set-seals", "A seal needs a majority of the old members.", scenario="leavers-erased-multipaxos")
 def _new_set_seals(put: Any) -> None:
-    """Three members become one, by a command: the seal. Here one vote decides it, as if that were so already."""
+    """Decide a change from three members to one with the new quorum of a single vote."""
     propose = Driver.seal
 
     def mutated(self: Any, seats: tuple[Seat, ...], format_no: int) -> None:
@@ -112,7 +112,7 @@ def _new_set_seals(put: Any) -> None:
     harm="The learner counts as the member whose disk was lost. It knows nothing of what that one has promised.",
 )
 def _learner_votes(put: Any) -> None:
-    """A node with an empty disk fetches the state. Here it takes part as soon as it has that, and the others let it."""
+    """Let a node with an empty disk vote as soon as it has fetched the state."""
     learn = SimEpochs._learn
 
     def mutated(self: SimEpochs, driver: Driver) -> bool:
@@ -133,7 +133,7 @@ def _learner_votes(put: Any) -> None:
     harm="Two of three members run: a majority. But they count five members. Nothing is decided any more.",
 )
 def _members_not_kept(put: Any) -> None:
-    """Five members become three. Here a node that starts takes the members from its configuration."""
+    """Read the membership from the configuration file after the cluster has shrunk from five nodes to three."""
     put(epochs, "standing_in", lambda *given: msgspec.structs.replace(standing_in(*given), seats=()))
 
 
@@ -174,7 +174,7 @@ def _epaxos_old_index_stays(put: Any) -> None:
     engine="epaxos",
 )
 def _epochs_mixed(put: Any) -> None:
-    """Each change of members begins a new epoch. Here nodes of different epochs speak with each other."""
+    """Let nodes from before and after a membership change exchange messages."""
     put(SimNode, "welcomes", lambda self, peer: self.driver is not None and peer.node in self.driver.addresses)
 
 
@@ -190,7 +190,7 @@ def _epaxos_seal_out_of_order(put: Any) -> None:
 
 
 def _counts_as_before(put: Any, role: Callable[[Any], Any]) -> None:
-    """One role of Multi-Paxos keeps the size of a majority of the epoch before."""
+    """Make one Multi-Paxos role use the previous epoch's quorum size."""
     restore = SimNode._restore
 
     def mutated(self: SimNode, *given: Any) -> Any:
@@ -210,7 +210,7 @@ def _counts_as_before(put: Any, role: Callable[[Any], Any]) -> None:
     " is decided any more.",
 )
 def _learner_counts_old_members(put: Any) -> None:
-    """Five members become three. Here the leader still counts votes as if there were five."""
+    """Count votes with a five-node quorum after the cluster has shrunk to three nodes."""
     _counts_as_before(put, lambda engine: engine.learner)
 
 
@@ -222,7 +222,7 @@ def _learner_counts_old_members(put: Any) -> None:
     "Nobody leads any more.",
 )
 def _proposer_counts_old_members(put: Any) -> None:
-    """Five members become three. Here nodes still count promises as if there were five."""
+    """Count promises with a five-node quorum after the cluster has shrunk to three nodes."""
     _counts_as_before(put, lambda engine: engine.proposer)
 
 
@@ -234,7 +234,7 @@ def _proposer_counts_old_members(put: Any) -> None:
     "leads any more.",
 )
 def _election_counts_old_members(put: Any) -> None:
-    """Five members become three. Here nodes still count who would follow them as if there were five."""
+    """Count pre-votes with a five-node quorum after the cluster has shrunk to three nodes."""
     _counts_as_before(put, lambda engine: engine.leading.sticky)
 
 
@@ -252,7 +252,7 @@ def _without_bridges(put: Any) -> None:
     harm="A node tells of votes of the old epoch as if they were of the new one. Void commands would come back.",
 )
 def _old_votes_stay(put: Any) -> None:
-    """Each change of members begins a new epoch, with a new log. Here nodes keep the votes of the old one."""
+    """Keep the old log's votes when a membership change starts a new log."""
     put(Prefix, "clear", lambda self, last: None)
 
 
@@ -260,7 +260,7 @@ def _old_votes_stay(put: Any) -> None:
     "epoch-not-durable", "The new log is on the disk before a node speaks in its epoch.", scenario="shrink-and-grow"
 )
 def _epoch_not_durable(put: Any) -> None:
-    """Each change of members begins a new epoch, with a new log. Here a loss of power brings the old log back."""
+    """Let a power loss restore the log from before a membership change."""
     _without_bridges(put)
     enter, cut_power = SimDisk.enter_epoch, SimDisk.cut_power
     before: dict[SimDisk, Any] = {}
@@ -286,7 +286,7 @@ def _epoch_not_durable(put: Any) -> None:
     harm="Two nodes lead without asking what was voted before. One overwrites what the other has decided.",
 )
 def _all_skip_phase1(put: Any) -> None:
-    """The first leader after a change of members need not ask what was voted before. Here no node does."""
+    """Let every node skip phase 1 after a membership change."""
     begin_under = Leading.begin_under
     put(Leading, "begin_under", lambda self, leader: begin_under(self, self.replica.node))
 
@@ -299,7 +299,7 @@ def _all_skip_phase1(put: Any) -> None:
     engine="primary-backup",
 )
 def _first_view_of_all(put: Any) -> None:
-    """The seal names the members of the first view. Here a node takes itself for one of them, although it is none."""
+    """Let a node outside the first view assume that it is a member of that view."""
     make = VotedViews.__init__
 
     def mutated(self: VotedViews, node: NodeId, members: Sequence[NodeId], *more: Any) -> None:
@@ -324,7 +324,7 @@ def _first_view_of_all(put: Any) -> None:
     harm="The leader has forgotten what it proposed, and uses the same round again.",
 )
 def _first_round_again(put: Any) -> None:
-    """The first leader after a change of members need not ask what was voted before. Here it never does."""
+    """Let the first leader after a membership change skip phase 1 again on every restart."""
     start = SimNode.start
 
     def mutated(self: SimNode, what: str = "starts", *, goes_on: bool = False) -> bool:
@@ -338,8 +338,7 @@ def _first_round_again(put: Any) -> None:
 
 @mutant("sessions-end-with-epoch", "Sessions go on in the next epoch.", scenario="members-change-multipaxos")
 def _sessions_end_with_epoch(put: Any) -> None:
-    """A client without an answer asks again. Here the nodes forget what they have done for it when the members
-    change."""
+    """Clear the session table on a membership change, so that retried requests look new."""
 
     def mutated(self: ReplicatedState, seal: Seal) -> None:
         self.sessions.table.take_over(self.sessions.table.like())
@@ -355,7 +354,7 @@ def _sessions_end_with_epoch(put: Any) -> None:
     "ever.",
 )
 def _leaves_at_once(put: Any) -> None:
-    """New members get the state from the old ones. Here those are erased as soon as the change is decided."""
+    """Erase the removed nodes as soon as the change is decided, before the new members have the state."""
     put(membership, "has_taken_over", lambda members, arrived: True)
 
 
@@ -366,7 +365,7 @@ def _leaves_at_once(put: Any) -> None:
     harm="The new members begin without the old state, and decide the first slots a second time.",
 )
 def _leaver_keeps_nothing(put: Any) -> None:
-    """New members get the state from the old ones. Here a node that leaves throws its state away at once."""
+    """Make a removed node discard its state before the new members have fetched it."""
     _without_bridges(put)
     enter = SimDisk.enter_epoch
     put(
@@ -383,8 +382,7 @@ def _leaver_keeps_nothing(put: Any) -> None:
     harm="A node has joined the new members with a disk that no seal has let in.",
 )
 def _id_is_enough(put: Any) -> None:
-    """A change of members, a seal, names each member's disk. Here any disk will do, if the node has the right
-    number."""
+    """Admit any data directory that has the right node ID."""
     look = SimEpochs.look
 
     def mutated(self: SimEpochs) -> None:
@@ -404,7 +402,7 @@ def _id_is_enough(put: Any) -> None:
     harm="A node that is no member any more goes on as if it were one.",
 )
 def _removed_node_stays(put: Any) -> None:
-    """A change of members, a seal, names who stays. Here a node does not look whether it is named."""
+    """Skip the check that a node is still a member after a reconfiguration."""
 
     def mutated(*given: Any) -> Standing:
         return msgspec.structs.replace(standing_in(*given), is_member=True, forgotten="")
@@ -419,7 +417,7 @@ def _removed_node_stays(put: Any) -> None:
     harm="A member that has missed the seal stays in the old epoch for ever.",
 )
 def _newer_epoch_ignored(put: Any) -> None:
-    """Each change of members, a seal, begins a new epoch. Here a node that was down meanwhile never asks about it."""
+    """Never check for membership changes that happened while the node was down."""
     put(SimEpochs, "look", lambda self: None)
 
 
@@ -431,8 +429,7 @@ def _newer_epoch_ignored(put: Any) -> None:
     "no longer copies of each other.",
 )
 def _new_at_once(put: Any) -> None:
-    """The next version of the bank counts money in another way, its format. Here a node uses that without waiting for
-    the others."""
+    """Use the new bank version's accounting rules before the cluster has finalized the upgrade."""
 
     def mutated(self: SimNode) -> Application:
         application = self._cluster.workload.application(self.version)
@@ -450,8 +447,7 @@ def _new_at_once(put: Any) -> None:
     "copies of each other.",
 )
 def _old_version_goes_on(put: Any) -> None:
-    """The next version of the bank counts money in another way, its format. Here the old version goes on when the
-    cluster has switched to it."""
+    """Keep using the old bank version's accounting rules after the cluster has finalized the upgrade."""
     start = SimNode.start
 
     def starting(self: SimNode, *given: Any, **named: Any) -> bool:

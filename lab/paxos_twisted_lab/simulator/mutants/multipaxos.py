@@ -1,4 +1,4 @@
-"""The mutants: ways to break Multi-Paxos, one rule each. How they are run: `paxos_twisted_lab.simulator.mutation`."""
+"""Mutants that each break one rule of Multi-Paxos or of the replicated state machine."""
 
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -30,7 +30,7 @@ from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.statemachine.sessions import Sessions
 from paxos_twisted_lab.simulator.mutation import mutant
 
-# ---- persist, then promise
+# Durability before acknowledgment
 
 
 def _send_early(put: Any, kind: type) -> None:
@@ -47,38 +47,38 @@ def _send_early(put: Any, kind: type) -> None:
 
 @mutant("learn-before-durable", "A Learn leaves only when the vote it tells of is durable.")
 def _learn_before_durable(put: Any) -> None:
-    """Here a node says that it has voted before the vote is on its disk."""
+    """Send a vote before it is durable."""
     _send_early(put, Learn)
 
 
 @mutant("promise-before-durable", "A Promise leaves only when the promised round is durable.")
 def _promise_before_durable(put: Any) -> None:
-    """Here a node sends its promise before that is on its disk."""
+    """Send a promise before it is durable."""
     _send_early(put, Promise)
 
 
 @mutant("prepare-before-durable", "A Prepare leaves only when its round is durable at its owner.")
 def _prepare_before_durable(put: Any) -> None:
-    """Here a node asks for promises before its round is on its disk."""
+    """Request promises before the round is durable."""
     _send_early(put, Prepare)
 
 
 @mutant("own-vote-before-durable", "A node's own vote counts only when it is durable.")
 def _own_vote_before_durable(put: Any) -> None:
-    """Here a leader counts its own vote before that is on its disk."""
+    """Count the leader's own vote before it is durable."""
     put(Outbox, "when_durable", lambda self, action, vote: action(vote))
 
 
-# ---- restart
+# Restart
 
 
 @mutant("round-reused", "After a restart a proposer starts above every round it may have used.", stress="crashes")
 def _round_reused(put: Any) -> None:
-    """Here a node that starts again may take a round that it has used before."""
+    """Let a restarted node reuse its previous round."""
     increase, prepare = Proposer.increase_crnd, Acceptor.handle_prepare
 
     def increased(self: Proposer, above: int = NO_ROUND) -> None:
-        is_first = self.crnd == self.node  # of this incarnation
+        is_first = self.crnd == self.node  # The first round of this incarnation.
         increase(self, above)
         if is_first and above % ROUND_STRIDE == self.node:
             self.crnd = above
@@ -94,7 +94,7 @@ def _round_reused(put: Any) -> None:
 
 @mutant("restart-forgets-promise", "A restart reads the promised round back.", stress="crashes")
 def _restart_forgets_promise(put: Any) -> None:
-    """Here a node that starts again has forgotten what it has promised."""
+    """Discard a node's promises when it restarts."""
 
     def mutated(node: NodeId, entries: Sequence[Any], *rest: Any) -> Any:
         return restore(node, [entry for entry in entries if not isinstance(entry, Promised)], *rest)
@@ -104,7 +104,7 @@ def _restart_forgets_promise(put: Any) -> None:
 
 @mutant("restart-forgets-votes", "A restart reads the votes back.", stress="crashes")
 def _restart_forgets_votes(put: Any) -> None:
-    """Here a node that starts again has forgotten its votes."""
+    """Discard a node's votes when it restarts."""
 
     def mutated(node: NodeId, entries: Sequence[Any], *rest: Any) -> Any:
         kept = [Promised(entry.rnd) if isinstance(entry, Voted) else entry for entry in entries]
@@ -115,7 +115,7 @@ def _restart_forgets_votes(put: Any) -> None:
 
 @mutant("rotten-vote-is-no-vote", "A vote that cannot be read back is neither none nor a guess: silence.", 200, "rot")
 def _rotten_vote_is_no_vote(put: Any) -> None:
-    """Here a node skips a damaged record on its disk, as if it had never written it."""
+    """Skip corrupt log records as if they had never been written."""
 
     def mutated(node: NodeId, entries: Any, lost: Any, *rest: Any) -> Any:
         return restore(node, entries, [], *rest)
@@ -123,12 +123,12 @@ def _rotten_vote_is_no_vote(put: Any) -> None:
     put(replica, "restore", mutated)
 
 
-# ---- acceptor
+# Acceptor
 
 
 @mutant("accept-does-not-raise-round", "An Accept raises the promised round as a Prepare does.")
 def _accept_does_not_raise_round(put: Any) -> None:
-    """A vote in a round is a promise of that round, too. Here a node does not keep that in mind."""
+    """Vote in a round without also promising that round."""
     handle = Acceptor.handle_accept
 
     def mutated(self: Acceptor, accept: Accept) -> Learn | None:
@@ -142,7 +142,7 @@ def _accept_does_not_raise_round(put: Any) -> None:
 
 @mutant("accept-below-promise", "An acceptor votes for nothing below the round it has promised.")
 def _accept_below_promise(put: Any) -> None:
-    """Here a node votes in a low round, although it has promised a higher one."""
+    """Vote in a round lower than the promised one."""
     on_accept = MultiPaxos._on_accept
 
     def mutated(self: MultiPaxos, accept: Accept) -> None:
@@ -155,7 +155,7 @@ def _accept_below_promise(put: Any) -> None:
 
 @mutant("promise-below-promise", "An acceptor promises only rounds higher than the one it has promised.")
 def _promise_below_promise(put: Any) -> None:
-    """Here a node promises a low round, although it has promised a higher one."""
+    """Promise a round lower than the one already promised."""
     on_prepare = Leading.on_prepare
 
     def mutated(self: Leading, prepare: Prepare) -> None:
@@ -169,7 +169,7 @@ def _promise_below_promise(put: Any) -> None:
 
 @mutant("promise-omits-decided", "A promise lists the votes in decided slots, too.")
 def _promise_omits_decided(put: Any) -> None:
-    """Here a promise leaves out the votes in slots that the node knows to be decided."""
+    """Omit the votes for decided slots from promises."""
     on_prepare = Leading.on_prepare
 
     def mutated(self: Leading, prepare: Prepare) -> None:
@@ -188,7 +188,7 @@ def _promise_omits_decided(put: Any) -> None:
     " and may put another command there.",
 )
 def _truncated_looks_empty(put: Any) -> None:
-    """Nodes delete old votes to save room. Here a promise does not say that some are gone."""
+    """Send promises that do not mention compacted votes."""
     send_after = Outbox.send_after
 
     def mutated(self: Outbox, receivers: tuple[NodeId, ...], message: Any) -> None:
@@ -200,11 +200,11 @@ def _truncated_looks_empty(put: Any) -> None:
     put(Leading, "_is_far_behind", lambda self, slot: False)
 
 
-# ---- proposer
+# Proposer
 
 
 def _note_with(put: Any, better: Callable[[int, int], bool]) -> None:
-    """Patch which of two votes for one slot counts: `better(new, old)`."""
+    """Make phase 1 replace a slot's vote whenever `is_preferred(new_round, old_round)` is true."""
 
     def mutated(self: Proposer, newest: Any, vote: Vote) -> None:
         for slot, value in enumerate(split_run(vote.vval, vote.count), vote.slot):
@@ -217,19 +217,19 @@ def _note_with(put: Any, better: Callable[[int, int], bool]) -> None:
 
 @mutant("any-vrnd", "Phase 1 takes the vote of the highest round, not just any.", 80, "limp")
 def _any_vrnd(put: Any) -> None:
-    """A new leader may hear of different votes for one slot. Here it takes the one that it hears last."""
+    """Make a new leader adopt the last vote that it receives for each slot."""
     _note_with(put, lambda new, old: True)
 
 
 @mutant("lowest-vrnd", "Phase 1 takes the vote of the highest round, not of the lowest.", 80, "limp")
 def _lowest_vrnd(put: Any) -> None:
-    """A new leader may hear of different votes for one slot. Here it takes the one of the lowest round."""
+    """Make a new leader adopt the vote with the lowest round for each slot."""
     _note_with(put, lambda new, old: new < old)
 
 
 @mutant("promise-of-any-round", "Only promises of exactly the current round count.", 120, "late promises")
 def _promise_of_any_round(put: Any) -> None:
-    """Here a node that wants to lead also counts late promises for its earlier rounds."""
+    """Count delayed promises for earlier rounds."""
     handle = Proposer.handle_promise
 
     def mutated(self: Proposer, promise: Promise) -> list[Accept] | None:
@@ -240,7 +240,7 @@ def _promise_of_any_round(put: Any) -> None:
 
 @mutant("phase1-minority", "Phase 1 needs a majority.", 60, "limp")
 def _phase1_minority(put: Any) -> None:
-    """Here a node leads with one promise less than a majority. Of three nodes, its own is enough."""
+    """Complete phase 1 with one promise less than a quorum."""
     init = Proposer.__init__
 
     def mutated(self: Proposer, *args: Any, **options: Any) -> None:
@@ -252,7 +252,7 @@ def _phase1_minority(put: Any) -> None:
 
 @mutant("phase1-binds-nothing", "What phase 1 finds voted for is proposed again.")
 def _phase1_binds_nothing(put: Any) -> None:
-    """Here a new leader ignores the votes that were cast before it, its own too."""
+    """Make a new leader ignore all earlier votes, including its own."""
     put(Proposer, "_bind", lambda self: [])
 
 
@@ -264,14 +264,14 @@ def _phase1_binds_nothing(put: Any) -> None:
     harm="Nobody proposes anything for the hole. No slot behind it can be applied, and clients wait for ever.",
 )
 def _no_noops(put: Any) -> None:
-    """A new leader may find votes in a slot, and none in the slot before. Here it leaves that hole open."""
+    """Make a new leader skip empty slots instead of filling them with no-ops."""
     bind = Proposer._bind
     put(Proposer, "_bind", lambda self: [a for a in bind(self) if a.values != NOOP * a.count])
 
 
 @mutant("new-commands-too-low", "New commands begin above every slot that phase 1 has bound.")
 def _new_commands_too_low(put: Any) -> None:
-    """Here a new leader puts new commands into slots in which it has found votes."""
+    """Make a new leader assign new commands to slots that already have votes."""
     handle = Proposer.handle_promise
 
     def mutated(self: Proposer, promise: Promise) -> list[Accept] | None:
@@ -290,7 +290,7 @@ def _new_commands_too_low(put: Any) -> None:
     harm="More is open than fits into one message. The cluster never gets past these slots.",
 )
 def _bound_bytes_forgotten(put: Any) -> None:
-    """A promise lists all open votes, so there must not be too many. Here each new leader adds more."""
+    """Let each new leader add a full window to the undecided votes that a promise must list."""
     take = Proposer._take_commands
 
     def mutated(self: Proposer, accepts: list[Accept]) -> None:
@@ -301,12 +301,12 @@ def _bound_bytes_forgotten(put: Any) -> None:
     put(Proposer, "_take_commands", mutated)
 
 
-# ---- learner
+# Learner
 
 
 @mutant("learner-minority", "A decision needs the votes of a majority.")
 def _learner_minority(put: Any) -> None:
-    """Here a slot counts as decided with one vote less than a majority."""
+    """Decide a slot with one vote less than a quorum."""
     init = Learner.__init__
 
     def mutated(self: Learner, node: NodeId, nodes: int) -> None:
@@ -318,7 +318,7 @@ def _learner_minority(put: Any) -> None:
 
 @mutant("learner-mixes-rounds", "Votes of different rounds never add up.", 5, scenario="mixed-round-learns")
 def _learner_mixes_rounds(put: Any) -> None:
-    """Here a leader adds up votes of different rounds."""
+    """Count votes from different rounds together."""
 
     def mutated(self: Learner, slot: int, count: int, rnd: int, values: bytes | None, sender: NodeId | None) -> Any:
         tally = self.tallies.at(slot)
@@ -338,7 +338,7 @@ def _learner_mixes_rounds(put: Any) -> None:
 
 @mutant("learner-counts-twice", "A node's vote counts once, however often it is heard.", 60)
 def _learner_counts_twice(put: Any) -> None:
-    """Here a leader counts a vote again when it hears of it again, its own too."""
+    """Count every duplicate of a vote, including the leader's own."""
 
     class Bag(list[NodeId]):
         def add(self, node: NodeId) -> None:
@@ -354,7 +354,7 @@ def _learner_counts_twice(put: Any) -> None:
 
 @mutant("catch-up-tells-votes", "Catch-up tells decided values only, never votes.", 60)
 def _catch_up_tells_votes(put: Any) -> None:
-    """A node that is behind asks another one what is decided. Here it is told mere votes, too."""
+    """Send undecided votes to a lagging node as if they were decided."""
     on_request = MultiPaxos.on_catch_up_request
 
     def mutated(self: MultiPaxos, request: Any) -> None:
@@ -376,7 +376,7 @@ def _catch_up_tells_votes(put: Any) -> None:
     "Slots are applied in order, without holes.",
 )
 def _apply_over_holes(put: Any) -> None:
-    """Here a node applies a decided slot although one before it is still open."""
+    """Apply a decided slot while an earlier one is still undecided."""
 
     def mutated(self: MultiPaxos, decisions: Any) -> None:
         for decision in decisions:
@@ -386,16 +386,16 @@ def _apply_over_holes(put: Any) -> None:
     put(MultiPaxos, "_decided", mutated)
 
 
-# ---- sessions, snapshots, answers
+# Sessions, snapshots and replies
 
 
 @mutant("no-session-table", "A repeated request is answered from the session table and not executed again.")
 def _no_session_table(put: Any) -> None:
-    """A client without an answer asks again. Here the nodes do not remember what they have done for it."""
+    """Execute retried requests again instead of deduplicating them."""
     find = Sessions.find
 
     def mutated(self: Sessions, command: Any) -> None:
-        find(self, command)  # which unpacks the session
+        find(self, command)  # Still needed, because it unpacks the session.
 
     put(Sessions, "find", mutated)
 
@@ -407,7 +407,7 @@ def _no_session_table(put: Any) -> None:
     "sessions",
 )
 def _expired_session_forgotten(put: Any) -> None:
-    """Nodes forget a client after some time. Here they take its repeated request for a new one."""
+    """Treat a retried request from an expired session as a new request."""
     find = Sessions.find
 
     def mutated(self: Sessions, command: Any) -> Any:
@@ -418,14 +418,13 @@ def _expired_session_forgotten(put: Any) -> None:
 
 @mutant("snapshot-without-sessions", "The session table is in the snapshot.", 60, "snapshots")
 def _snapshot_without_sessions(put: Any) -> None:
-    """A snapshot is a copy of a node's state. Here it lacks what clients were answered, so a repeated request looks
-    new."""
+    """Omit the session table from snapshots, so that retried requests look new."""
     put(ReplicatedState, "tables", lambda self: dict(enumerate(self.application.tables())))
 
 
 @mutant("series-forgotten", "What a series was told is kept, as of every request.", 80, "series")
 def _series_forgotten(put: Any) -> None:
-    """A series is one request with several operations. Here the nodes do not remember that they have done it."""
+    """Execute retried operation batches again instead of deduplicating them."""
     find = Sessions.find
 
     def mutated(self: Sessions, one: Any) -> Any:
@@ -443,7 +442,7 @@ def _series_forgotten(put: Any) -> None:
     harm="A node applies only half of a series. The other operations are lost.",
 )
 def _series_in_halves(put: Any) -> None:
-    """A series is one request with several operations. Here a node stops in the middle of it."""
+    """Apply only the first half of each operation batch."""
     apply_series = ReplicatedState._apply_series
 
     def mutated(self: ReplicatedState, slot: Slot, series: Series[Any]) -> Any:
@@ -455,7 +454,7 @@ def _series_in_halves(put: Any) -> None:
 
 @mutant("install-lowers-round", "Installing a snapshot keeps the promised round.", 60, "snapshots")
 def _install_lowers_round(put: Any) -> None:
-    """A node that is far behind gets a snapshot, a copy of another node's state. Here it forgets its promise then."""
+    """Reset the promised round when installing a peer's snapshot."""
     on_installed = MultiPaxos.on_installed
 
     def mutated(self: MultiPaxos, slot: int) -> None:
@@ -471,7 +470,7 @@ def _install_lowers_round(put: Any) -> None:
     harm="A client is told that its command is done, although it was never decided.",
 )
 def _deposed_answers_from_queue(put: Any) -> None:
-    """Here a node that cannot get a command decided answers the client all the same."""
+    """Report success for commands that the engine has abandoned."""
 
     def mutated(self: Reception, returned: Returned) -> None:
         commands = self._driver.state.decoder.decode(array_of(returned.batch.body, returned.batch.count))
@@ -489,8 +488,7 @@ def _deposed_answers_from_queue(put: Any) -> None:
     stress="haste",
 )
 def _proposed_called_refused(put: Any) -> None:
-    """Here a leader that is replaced tells clients that their commands have failed, although they may still be
-    decided."""
+    """Make a deposed leader report commands as failed, although they may still be decided."""
     hand_back = Reception.hand_back
 
     def mutated(self: Reception, returned: Returned) -> None:
@@ -507,7 +505,7 @@ def _proposed_called_refused(put: Any) -> None:
     harm="The leader stamps a command with the wrong year. An auction would close at once, or never.",
 )
 def _own_date(put: Any) -> None:
-    """The leader writes the date into commands. Here it believes its own clock, and does not ask the others."""
+    """Make the leader timestamp commands with its own clock, ignoring its peers' clocks."""
     put(AgreedTime, "hear", lambda self, node, own_ms: None)
 
 
@@ -519,7 +517,7 @@ def _own_date(put: Any) -> None:
     harm="The leader stamps a command with the wrong year. An auction would close at once, or never.",
 )
 def _date_that_jumps(put: Any) -> None:
-    """The leader writes the date into commands. Here nodes believe a clock at once that somebody has set."""
+    """Trust the wall clock immediately after it jumps."""
     put(AgreedTime, "own_ms", property(lambda self: self._wall_ms()))
 
 
@@ -531,7 +529,7 @@ def _date_that_jumps(put: Any) -> None:
     harm="An operation has failed, but what it wrote until then is still there.",
 )
 def _half_an_operation(put: Any) -> None:
-    """An operation may fail after it has changed something. Here that change is not undone."""
+    """Skip the rollback of an operation that fails partway through."""
     put(replicated_state, "undo", list.clear)
 
 
@@ -543,17 +541,17 @@ def _half_an_operation(put: Any) -> None:
     harm="One node refuses a command because the state is full, and another one does not.",
 )
 def _quota_at_any_time(put: Any) -> None:
-    """The state has a size limit, and a full one refuses commands. Here each node measures it at other moments."""
+    """Let each node measure the size of its state at different log positions."""
     apply = ReplicatedState.apply
 
     def mutated(self: ReplicatedState, slot: Slot, commands: Any) -> list[Any]:
-        self._weigh()  # each replica applies portions of its own
+        self._weigh()  # Each replica applies commands in different-sized groups.
         return apply(self, slot, commands)
 
     put(ReplicatedState, "apply", mutated)
 
 
-# ---- a node that comes back
+# Rejoining nodes
 
 
 @mutant(
@@ -564,8 +562,7 @@ def _quota_at_any_time(put: Any) -> None:
     harm="Each snapshot is replaced before the slow node has all of it. That node never catches up.",
 )
 def _newer_snapshot_while_fetched(put: Any) -> None:
-    """A node that is far behind fetches a snapshot, a copy of another node's state. Here that one does not keep it long
-    enough."""
+    """Replace a snapshot while a lagging peer is still fetching it."""
     put(Laggards, "need_log", lambda self, log_bytes: False)
 
 
@@ -577,7 +574,7 @@ def _newer_snapshot_while_fetched(put: Any) -> None:
     harm="A node calls itself ready, although it lacks much that was decided long ago.",
 )
 def _ready_without_majority(put: Any) -> None:
-    """A node calls itself ready when it has caught up. Here it does not ask how far the others are."""
+    """Report readiness without waiting for progress reports from peers."""
     look = Readiness.look
 
     def mutated(self: Readiness, own: Any, told: Any, needed: int, now_ms: int) -> None:
@@ -594,7 +591,7 @@ def _ready_without_majority(put: Any) -> None:
     harm="The node that lags keeps more and more votes that it cannot apply. Its memory has no bound.",
 )
 def _laggard_keeps_all(put: Any) -> None:
-    """A node that is far behind cannot apply new commands yet. Here it keeps all of them in memory."""
+    """Let a lagging node keep an unlimited number of unapplied commands in memory."""
     on_accept = MultiPaxos._on_accept
 
     def mutated(self: MultiPaxos, accept: Accept) -> None:

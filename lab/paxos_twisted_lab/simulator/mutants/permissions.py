@@ -1,4 +1,4 @@
-"""Ways to get the rights of users wrong."""
+"""Mutants that break the enforcement of user permissions."""
 
 from collections.abc import Iterable
 from typing import Any
@@ -20,7 +20,7 @@ ORDERED = "rights-change-multipaxos"
     harm="One node refuses a command for lack of rights, and another one applies it.",
 )
 def _rights_at_the_leader(put: Any) -> None:
-    """Each user has rights, and a command without them is refused. Here only the leader checks that."""
+    """Check permissions only on the leader."""
     may = Users.may
 
     def mutated(self: Users, number: int, needed: Iterable[str]) -> bool:
@@ -37,7 +37,7 @@ def _rights_at_the_leader(put: Any) -> None:
     harm="A new user gets the name and the number of a removed one. The cluster takes one for the other.",
 )
 def _rights_number_again(put: Any) -> None:
-    """Commands name their user by a number. Here a new user gets the number of a removed one with the same name."""
+    """Give a new user the ID of a deleted user with the same name."""
     apply = Users._apply
 
     def mutated(self: Users, change: UserChange) -> Any:
@@ -58,7 +58,7 @@ def _rights_number_again(put: Any) -> None:
     "applies.",
 )
 def _rights_not_in_snapshots(put: Any) -> None:
-    """A node starts from a snapshot, a copy of its state. Here that lacks the users and their rights."""
+    """Omit users and their permissions from snapshots."""
     tables = ReplicatedState.tables
 
     def mutated(self: ReplicatedState) -> Any:
@@ -74,7 +74,7 @@ def _rights_not_in_snapshots(put: Any) -> None:
     harm="A request was forbidden. A copy of it is decided later, and takes effect.",
 )
 def _rights_refusal_forgotten(put: Any) -> None:
-    """A client without an answer asks again. Here the nodes forget that they have refused it for lack of rights."""
+    """Execute a retried request again if it was previously denied."""
     find = Sessions.find
 
     def mutated(self: Sessions, command: Any) -> Any:

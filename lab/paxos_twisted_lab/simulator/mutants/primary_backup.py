@@ -1,4 +1,4 @@
-"""Ways to break primary-backup, one rule each. [rules 80-83]"""
+"""Primary-backup mutants that each break one rule. [rules 80-83]"""
 
 from functools import partial
 from typing import Any

@@ -1,4 +1,4 @@
-"""Ways to answer reads too early. The rules hold for all engines with a leader."""
+"""Mutants that serve stale reads. The rules apply to all leader-based engines."""
 
 from typing import Any
 
@@ -24,7 +24,7 @@ _LEAD: dict[type, Any] = {kind: kind.__dict__["lead"].fget for kind in (MultiPax
     scenario="old-leader-read",
 )
 def _read_unconfirmed(put: Any) -> None:
-    """A leader may have been replaced without knowing it. Here it answers a read without asking the others."""
+    """Serve reads without checking whether the leader has been deposed."""
     put(MultiPaxos, "lead", property(_alone))
 
 
@@ -44,7 +44,7 @@ def _read_unconfirmed_primary(put: Any) -> None:
     scenario="old-leader-read",
 )
 def _read_confirmed_by_deposers(put: Any) -> None:
-    """Before a read, a leader asks whether it still leads. Here the others always say yes."""
+    """Confirm every leadership check, even from a deposed leader."""
     on_message = Reads.on_message
 
     def mutated(self: Reads, message: ReadingMessage) -> None:
@@ -58,7 +58,7 @@ def _read_confirmed_by_deposers(put: Any) -> None:
 
 @mutant("read-before-applied", "A read waits until this replica has applied what the leader has named.", stress="reads")
 def _read_before_applied(put: Any) -> None:
-    """Here a node answers a read at once, although it has not applied all that is decided."""
+    """Serve reads before the replica has applied the read index."""
     locate = Reads._locate
     put(Reads, "_locate", lambda self, slot: locate(self, Slot(-1)))
 
@@ -69,7 +69,7 @@ def _read_before_applied(put: Any) -> None:
     scenario="old-leader-read",
 )
 def _read_shares_old_question(put: Any) -> None:
-    """Before a read, a leader asks whether it still leads. Here it uses the answers to an earlier question."""
+    """Attach new reads to a ReadIndex request that is already in flight."""
     take = Reads.take
 
     def mutated(self: Reads, asked: Asked) -> None:
@@ -88,7 +88,7 @@ def _read_shares_old_question(put: Any) -> None:
     scenario="new-leader-read",
 )
 def _read_below_phase_1(put: Any) -> None:
-    """Here a new leader answers reads before it has finished the slots of the leader before."""
+    """Let a new leader serve reads before it has decided the previous leader's slots."""
 
     def mutated(self: Any) -> Lead | None:
         lead = _LEAD[MultiPaxos](self)
@@ -105,5 +105,5 @@ def _read_below_phase_1(put: Any) -> None:
     harm="A client allows an answer to be a little old, and gets one that is older than that.",
 )
 def _read_as_old_as_it_is(put: Any) -> None:
-    """A client may allow an answer to be a little old. Here a node does not look how old its state is."""
+    """Serve bounded-staleness reads without checking the age of the state."""
     put(Reads, "_is_fresh", lambda self, age_ms: True)

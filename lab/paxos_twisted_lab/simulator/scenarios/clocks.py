@@ -1,4 +1,4 @@
-"""Clocks on the wall that are wrong."""
+"""Scenarios with wall-clock skew."""
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted_lab.simulator.applications import Habits
@@ -11,7 +11,7 @@ BIDDERS = Habits(requests=100_000, think_ms=40, accounts=2, transfer_share=0.05)
 
 @scenario(74, "wrong-year", "no stamp is far from the date", application="auction")
 def wrong_year(stage: Stage) -> None:
-    """All clocks are set to another year and back; then a node starts with a wrong one, and comes to lead."""
+    """Step all clocks to another year and back, then let a node that started with a wrong clock run for leader."""
     cluster = stage.make(3)
     cluster.add_clients(4, BIDDERS)
     stage.progress(cluster, 25)
@@ -39,5 +39,5 @@ def wrong_year(stage: Stage) -> None:
             cluster.restart(other)
         stage.progress(cluster, 25)
         set_clocks(0, wrong)
-        cluster.run(2000)  # every node has looked at its clock, and told the others
+        cluster.run(2000)  # Let every node sample its clock and report it to its peers.
     cluster.finish()

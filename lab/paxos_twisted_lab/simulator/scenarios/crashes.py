@@ -1,4 +1,4 @@
-"""Nodes that die, freeze, or come back: scenarios 1 to 6, 41, 52, 53."""
+"""Scenarios with process crashes, pauses and restarts (1 to 6, 41, 52 and 53)."""
 
 from typing import Any
 
@@ -13,7 +13,7 @@ from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Stage, scenari
 
 @scenario(1, "failover", "LIV, DUR")
 def failover(stage: Stage) -> None:
-    """The leader dies while clients ask, and comes back."""
+    """Kill the leader under load, then restart it."""
     cluster = stage.make(3, latency_ms=(2, 6))
     cluster.add_clients(3, Habits(requests=100_000, think_ms=40, accounts=6))
     cluster.run(450)
@@ -27,7 +27,7 @@ def failover(stage: Stage) -> None:
 
 @scenario(1, "leader-crash-idle", "LIV, one leader change")
 def leader_crash_idle(stage: Stage) -> None:
-    """The leader is killed while nobody asks for anything."""
+    """Kill the leader of an idle cluster."""
     cluster = stage.make(3)
     cluster.run(500)
     changes = cluster.leader_changes()
@@ -43,7 +43,7 @@ def leader_crash_idle(stage: Stage) -> None:
 
 @scenario(2, "leader-crash-one-vote", "AGR, XO")
 def leader_crash_one_vote(stage: Stage) -> None:
-    """The leader dies after one acceptor has voted for its last proposals."""
+    """Kill the leader after its last proposals have reached only one follower."""
     cluster = stage.make(5)
     cluster.add_clients(2, LOAD)
     stage.progress(cluster)
@@ -68,7 +68,7 @@ def leader_crash_one_vote(stage: Stage) -> None:
 
 @scenario(3, "crash-before-answer", "XO, the same answer")
 def crash_before_answer(stage: Stage) -> None:
-    """A request is decided and applied; its answer is lost, the leader dies, and the client asks again."""
+    """Lose the reply to an applied request and kill the leader, so that the client retries."""
     cluster = stage.make(3)
     leader = cluster.need_leader()
     client = cluster.add_clients(1, Habits(requests=1, reads=False, give_up_share=0.0))[0]
@@ -84,12 +84,13 @@ def crash_before_answer(stage: Stage) -> None:
 
 
 def _leave_holes(stage: Stage, cluster: Cluster, holes: int, above: int) -> tuple[list[int], list[int]]:
-    """Let the Accepts of some slots vanish, those of later slots arrive, and the leader die.
+    """Drop the Accepts for some slots, deliver those for later slots, and kill the leader.
 
-    Returns the slots of the holes, and those above for which followers have voted.
+    Returns:
+        The slots in the gap, and the later slots whose Accepts were delivered.
     """
     leader = cluster.need_leader()
-    first = len(cluster.model.results) + 3  # what is on its way now still arrives
+    first = len(cluster.model.results) + 3  # Skip the slots that are already in flight.
     missing = list(range(first, first + holes))
     heard: set[int] = set()
 
@@ -100,7 +101,7 @@ def _leave_holes(stage: Stage, cluster: Cluster, holes: int, above: int) -> tupl
                 return None
             heard.update(slot for slot in slots if slot > missing[-1])
         if isinstance(message, Learn) and message.slot >= first:
-            return None  # nobody finds out what is decided: it is left to the next leader
+            return None  # Leave these slots for the next leader to decide.
         return 0
 
     cluster.network.filter = lose
@@ -114,7 +115,7 @@ def _leave_holes(stage: Stage, cluster: Cluster, holes: int, above: int) -> tupl
 
 @scenario(4, "pipelined-hole", "the hole is a no-op, what is above it is kept")
 def pipelined_hole(stage: Stage) -> None:
-    """Accepts of later slots arrive, one is lost, the leader dies."""
+    """Kill the leader after one Accept in its pipeline was lost."""
     cluster = stage.make(5, changes={"alpha": 8})
     cluster.add_clients(6, LOAD)
     stage.progress(cluster, 10)
@@ -124,7 +125,7 @@ def pipelined_hole(stage: Stage) -> None:
 
 @scenario(5, "hole-at-the-start", "no-ops from adu + 1 on, LIV")
 def hole_at_the_start(stage: Stage) -> None:
-    """The first slots above adu are unbound, a later one is bound."""
+    """Kill the leader when the first slots after adu have no follower votes but a later slot does."""
     cluster = stage.make(3)
     cluster.add_clients(6, LOAD)
     stage.progress(cluster, 5)
@@ -144,12 +145,12 @@ def _check_holes(stage: Stage, cluster: Cluster, holes: list[int], above: list[i
 
 
 def _rounds(cluster: Cluster) -> list[int]:
-    return sorted(evidence(cluster).owners)[:1]  # the first leader's
+    return sorted(evidence(cluster).owners)[:1]
 
 
 @scenario(6, "f-crashes-in-a-row", "LIV, DUR")
 def f_crashes_in_a_row(stage: Stage) -> None:
-    """Two leaders are killed one after the other; the other three go on."""
+    """Kill two successive leaders of a five-node cluster."""
     cluster = stage.make(5)
     cluster.add_clients(3, PIPELINED)
     for _ in range(2):
@@ -162,7 +163,7 @@ def f_crashes_in_a_row(stage: Stage) -> None:
 
 @scenario(41, "event-loop-stall", "LIN, what is old is recognised as old")
 def event_loop_stall(stage: Stage) -> None:
-    """The leader is frozen for ten time-outs and wakes with a full queue."""
+    """Pause the leader for ten failure timeouts, then resume it with a backlog of messages."""
     cluster = stage.make(3)
     cluster.add_clients(3, PIPELINED)
     stage.progress(cluster, 10)
@@ -177,7 +178,7 @@ def event_loop_stall(stage: Stage) -> None:
 
 @scenario(52, "rolling-restart", "LIV, DUR")
 def rolling_restart(stage: Stage) -> None:
-    """Each node restarts in turn under load."""
+    """Restart each node in turn under load."""
     cluster = stage.make(5)
     cluster.add_clients(3, PIPELINED)
     for node in cluster.ids:
@@ -195,7 +196,7 @@ def rolling_restart(stage: Stage) -> None:
 
 @scenario(53, "reused-round", "ONE")
 def reused_round(stage: Stage) -> None:
-    """Proposers are killed right after they have sent Prepare or Accept, and start again at once."""
+    """Kill proposers just after they send a Prepare or Accept, and restart them quickly."""
     cluster = stage.make(3)
     cluster.add_clients(3, PIPELINED)
     stage.progress(cluster, 10)

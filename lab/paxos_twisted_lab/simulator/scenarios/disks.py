@@ -1,4 +1,4 @@
-"""Disks that forget, rot, fill up, slow down or get lost: scenarios 42 to 51."""
+"""Scenarios with power loss and with corrupt, full, slow or lost disks (42 to 51)."""
 
 import msgspec
 
@@ -10,7 +10,7 @@ from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Stage, scenari
 
 @scenario(42, "power-cut-all", "DUR, AGR")
 def power_cut_all(stage: Stage) -> None:
-    """All nodes lose power at a random disk operation."""
+    """Cut power to all nodes after a random disk commit."""
     cluster = stage.make(5)
     cluster.add_clients(4, PIPELINED)
     for _ in range(4):
@@ -32,7 +32,7 @@ def power_cut_all(stage: Stage) -> None:
 
 @scenario(43, "lost-suffix", "PRO, DUR")
 def lost_suffix(stage: Stage) -> None:
-    """Each crash drops everything that was not synced, in any subset of rows."""
+    """Cut power to random nodes repeatedly, losing arbitrary subsets of their unsynced rows."""
     cluster = stage.make(3)
     cluster.add_clients(3, PIPELINED)
     for _ in range(12):
@@ -47,7 +47,7 @@ def lost_suffix(stage: Stage) -> None:
 
 @scenario(44, "torn-last", "starts, and cuts the torn record")
 def torn_last(stage: Stage) -> None:
-    """The last record, of which nobody was told, is half written."""
+    """Cut power during writes until an unacknowledged final record is torn."""
     cluster = stage.make(3)
     cluster.add_clients(3, PIPELINED)
     node = cluster.followers()[0]
@@ -67,13 +67,13 @@ def torn_last(stage: Stage) -> None:
 
 
 def _votes(cluster: Cluster, node: NodeId) -> list[tuple[int, Slot]]:
-    """(row, slot) of the votes on a disk, oldest first."""
+    """Return (sequence number, slot) for each vote on the node's disk, oldest first."""
     return [(seq, record.slot) for seq, record in cluster.disk(node).log() if isinstance(record, Voted)]
 
 
 @scenario(45, "rot", "no vote forgotten or invented; healed from peers")
 def rot(stage: Stage) -> None:
-    """One bit flips: in an older record, in the last acknowledged one, at two nodes in different slots."""
+    """Corrupt older votes in different slots on two nodes, and then the last acknowledged vote."""
     cluster = stage.make(3)
     cluster.add_clients(3, LOAD)
     stage.progress(cluster, 40)
@@ -98,7 +98,7 @@ def rot(stage: Stage) -> None:
 
 @scenario(46, "rot-all", "stops or is silent; no wrong value")
 def rot_all(stage: Stage) -> None:
-    """The votes for one slot rot at all nodes: its value is gone, and must not be invented."""
+    """Corrupt every node's vote for one slot. The lost value must not be replaced by another."""
     cluster = stage.make(3)
     cluster.add_clients(3, LOAD)
     stage.progress(cluster, 20)
@@ -123,7 +123,7 @@ def rot_all(stage: Stage) -> None:
 
 @scenario(47, "fsync-error-once", "the node ends; PRO")
 def fsync_error_once(stage: Stage) -> None:
-    """One sync fails, the next would succeed: a page cache may lie, so the process must end."""
+    """Fail a single fsync. The node must stop, because the page cache can no longer be trusted."""
     cluster = stage.make(3)
     cluster.add_clients(3, PIPELINED)
     for _ in range(3):
@@ -145,7 +145,7 @@ def fsync_error_once(stage: Stage) -> None:
 @scenario(48, "disk-full", "no false answer, LIV after space")
 @scenario(48, "pb-disk-full", "the same", engine="primary-backup")
 def disk_full(stage: Stage) -> None:
-    """The disk of the leader fills up, then that of a follower, then all."""
+    """Fill the leader's disk, then a follower's, then all disks."""
     cluster = stage.make(3)
     writers = cluster.add_clients(3, LOAD)
     stage.progress(cluster, 10)
@@ -158,7 +158,8 @@ def disk_full(stage: Stage) -> None:
     follower = cluster.followers()[0]
     cluster.disk(follower).is_full = True
     stage.progress(cluster, 20)
-    for node in (*cluster.followers(), cluster.need_leader()):  # else it may hand over to one that fills up, too
+    # Fill the leader's disk last, so that it does not transfer leadership to a node that is about to fill up.
+    for node in (*cluster.followers(), cluster.need_leader()):
         cluster.disk(node).is_full = True
         cluster.run(200)
     cluster.run(2000)
@@ -175,7 +176,7 @@ def disk_full(stage: Stage) -> None:
 
 @scenario(49, "slow-disk-leader", "leadership moves, LIV")
 def slow_disk_leader(stage: Stage) -> None:
-    """The leader's disk becomes several hundred times slower."""
+    """Make the leader's disk 400 times slower."""
     cluster = stage.make(3)
     cluster.add_clients(3, PIPELINED)
     stage.progress(cluster, 10)
@@ -192,7 +193,7 @@ def slow_disk_leader(stage: Stage) -> None:
 
 @scenario(50, "lost-disk", "refused, AGR")
 def lost_disk(stage: Stage) -> None:
-    """A node comes back with an empty disk and its old id."""
+    """Restart a node with its old ID and an empty disk."""
     cluster = stage.make(3)
     cluster.add_clients(3, LOAD)
     stage.progress(cluster, 20)
@@ -212,7 +213,7 @@ def lost_disk(stage: Stage) -> None:
 
 @scenario(51, "old-disk", "refused, AGR")
 def old_disk(stage: Stage) -> None:
-    """A node comes back with yesterday's disk."""
+    """Restart a node from an old copy of its disk."""
     cluster = stage.make(3)
     cluster.add_clients(3, LOAD)
     stage.progress(cluster, 10)

@@ -1,4 +1,4 @@
-"""EPaxos: fast and slow paths, owners that die, recoveries that meet: scenarios 54 to 68."""
+"""EPaxos scenarios: fast and slow paths, command leader crashes and concurrent recoveries (mainly 54 to 68)."""
 
 from typing import Any
 
@@ -34,19 +34,19 @@ from paxos_twisted_lab.simulator.scenarios.snapshots import TRUNCATING
 EPAXOS = "epaxos"
 
 HOT = Habits(requests=100_000, think_ms=30, accounts=1, transfer_share=0.0)
-"""All clients write one key."""
+"""A workload in which all clients contend for one key."""
 
 MIXED = Habits(requests=100_000, think_ms=30, accounts=3, own_share=0.6)
 
 
 def _spread(cluster: Cluster, habits: Habits) -> None:
-    """A client at each replica."""
+    """Add one client per replica."""
     for client, node in zip(cluster.add_clients(len(cluster.ids), habits), cluster.ids, strict=True):
         client.aim(node)
 
 
 def _own(cluster: Cluster, node: NodeId) -> list[InstanceId]:
-    """The instances that a node has begun, by slot."""
+    """Return the instances that `node` has started, in slot order."""
     replica = cluster.ids.index(node)
     return sorted(where for where in evidence(cluster).begun if where[0] == replica)
 
@@ -56,13 +56,13 @@ def _all_quiet(cluster: Cluster) -> bool:
 
 
 def _search(cluster: Cluster) -> None:
-    """LIN, without the order of execution as a witness."""
+    """Check linearizability without using the execution order as a witness."""
     search_order(cluster.history, cluster.workload.checker())
 
 
 @scenario(45, "epaxos-rot", "no vote forgotten or invented; healed from peers", engine=EPAXOS)
 def rot(stage: Stage) -> None:
-    """One bit flips in what a replica had answered: in an older record, in the last one, at another replica."""
+    """Corrupt older instance records on two replicas, and then the latest record."""
     cluster = stage.make(stage.rng.choice((3, 5)))
     _spread(cluster, MIXED)
     stage.progress(cluster, 40)
@@ -84,7 +84,7 @@ def rot(stage: Stage) -> None:
 
 @scenario(45, "epaxos-rot-snapshot", "what it held comes from the others", TRUNCATING, engine=EPAXOS)
 def rot_snapshot(stage: Stage) -> None:
-    """A replica cannot read its snapshot, and the log before it is gone. Others send theirs, or what they know."""
+    """Corrupt a replica's snapshot after compaction, so that it must recover from its peers."""
     cluster = stage.make(3, snapshot_every=20)
     _spread(cluster, MIXED)
     stage.progress(cluster, 100)
@@ -102,13 +102,13 @@ def rot_snapshot(stage: Stage) -> None:
 
 @scenario(42, "epaxos-snapshots-apart", "LIV: nobody needs a snapshot that nobody can make", TRUNCATING, engine=EPAXOS)
 def snapshots_apart(stage: Stage) -> None:
-    """Each replica has executed something that no other has, and has a snapshot with it, when all lose power."""
+    """Cut all power when each replica's snapshot contains an instance that no other replica has executed."""
     cluster = stage.make(3, snapshot_every=10**9)
     clients = cluster.add_clients(3, Habits(requests=100_000, think_ms=30, own_share=1.0))
     stage.progress(cluster, 30)
     for client, at in zip(clients, cluster.ids, strict=True):
         client.aim(at)
-    stage.progress(cluster, 30)  # what they had asked elsewhere is known everywhere
+    stage.progress(cluster, 30)  # Let earlier requests commit on all replicas.
     cluster.network.filter = lambda src, dst, message: None if isinstance(message, Commit) else 0
 
     def is_ahead(node: NodeId) -> bool:
@@ -124,7 +124,7 @@ def snapshots_apart(stage: Stage) -> None:
     cluster.run_until(
         lambda: all(driver and driver.snapshots.newest for driver in drivers), 5000, "each has a snapshot"
     )
-    cluster.run(100)  # and has forgotten what it may
+    cluster.run(100)  # Allow time for compaction.
     for node in cluster.ids:
         cluster.cut_power(node)
     cluster.network.filter = None
@@ -137,7 +137,7 @@ def snapshots_apart(stage: Stage) -> None:
 
 @scenario(54, "fast-and-slow", "EX, LIN", engine=EPAXOS)
 def fast_and_slow(stage: Stage) -> None:
-    """Interfering and free writes from all replicas."""
+    """Send interfering and independent writes to all replicas."""
     cluster = stage.make(5)
     _spread(cluster, MIXED)
     stage.progress(cluster, 200)
@@ -149,7 +149,7 @@ def fast_and_slow(stage: Stage) -> None:
 
 
 def _lose_owner(stage: Stage, cluster: Cluster, heard_by: int, kinds: tuple[type, ...] = (PreAccept,)) -> NodeId:
-    """Kill a replica whose messages of these kinds reach only `heard_by` others from now on. Returns it."""
+    """Let a random replica's messages of these types reach only `receivers` peers, then kill and return it."""
     owner = cluster.ids[stage.rng.randrange(len(cluster.ids))]
     others = [node for node in cluster.ids if node != owner]
     stage.rng.shuffle(others)
@@ -173,7 +173,7 @@ def _lose_owner(stage: Stage, cluster: Cluster, heard_by: int, kinds: tuple[type
 
 @scenario(55, "owner-dies-early", "EA, XO", engine=EPAXOS)
 def owner_dies_early(stage: Stage) -> None:
-    """An owner dies after one other replica has pre-accepted its last instances."""
+    """Kill a command leader after at most one peer has pre-accepted its last instances."""
     cluster = stage.make(5, changes={"thrifty": stage.rng.random() < 0.5})
     _spread(cluster, HOT)
     stage.progress(cluster, 20)
@@ -188,7 +188,7 @@ def owner_dies_early(stage: Stage) -> None:
 
 @scenario(56, "owner-dies-fast-quorum", "the recovered value is the owner's", engine=EPAXOS)
 def owner_dies_fast_quorum(stage: Stage) -> None:
-    """An owner commits and executes, and dies before anybody hears of it."""
+    """Kill a command leader after it has committed, but before any Commit is delivered."""
     cluster = stage.make(5, changes={"thrifty": stage.rng.random() < 0.5})
     _spread(cluster, MIXED)
     stage.progress(cluster, 20)
@@ -219,7 +219,7 @@ def owner_dies_fast_quorum(stage: Stage) -> None:
 
 @scenario(57, "two-recoverers", "EA: an accepted value of an older ballot loses", engine=EPAXOS)
 def two_recoverers(stage: Stage) -> None:
-    """Several replicas recover the instances of a dead owner at the same time; their messages are late."""
+    """Delay and drop messages while several replicas recover a crashed command leader's instances."""
     cluster = stage.make(5, changes={"recover_ms": 60, "answer_ms": 60})
     _spread(cluster, HOT)
     stage.progress(cluster, 15)
@@ -239,19 +239,19 @@ def two_recoverers(stage: Stage) -> None:
 
 
 class _Acceptors:
-    """Those of five replicas, without any cluster. Replica 1 begins to pay 10 into account 5, and nobody has heard."""
+    """Five standalone acceptors. Replica 1 has started a deposit of 10 into account 5, which no peer has seen."""
 
     def __init__(self) -> None:
         self.footprints = footprints = footprints_of(Bank())
         self.nodes = tuple(NodeId(number) for number in range(1, 6))
         self.of = {node: Acceptor(node, Grid(5), ConflictIndex(5), footprints) for node in self.nodes}
-        self.body = b"\x96\x01\x07\xff\x01\x01\x94\x01\x05\x0a\x00"  # of client 7
+        self.body = b"\x96\x01\x07\xff\x01\x01\x94\x01\x05\x0a\x00"  # Client 7's encoded deposit.
         one = self.nodes[0]
         begun = self.of[one].start(0, 0, self.body, 1, footprints(self.body, 1)[0])
         self.pre_accept = PreAccept(one, 0, 0, begun.deps, begun.seq, self.body)
 
     def recover(self, by: NodeId, ballot: int, quorum: tuple[NodeId, ...]) -> Accept | None:
-        """Prepare, and Validate where that is asked for. Returns the Accept; None: it has to wait."""
+        """Run Prepare and, if needed, Validate. Return the resulting Accept, or None if recovery must wait."""
         noop = Value(NOOP, 1, (-1,) * 5, 0)
         recovery = Recovery(self.of[by].grid.at(0, 0, 0), self.nodes[0], ballot, self.nodes, noop, 0, 100, 0)
         for node in quorum:
@@ -273,9 +273,9 @@ class _Acceptors:
 
 @scenario(57, "sutra", "EA: the published counter-example to one ballot variable")
 def sutra(stage: Stage) -> None:
-    """Played on the acceptors and recoveries themselves. [Sutra 2020]
+    """Replay Sutra's counterexample directly on the acceptors. [Sutra 2020]
 
-    It tells its steps. In the last one replica 2 has accepted in ballot 1002, and has *joined* 2001 since.
+    In the last step, replica 2 has accepted a value in ballot 1002 and has since only promised ballot 2001.
     """
     acceptors = _Acceptors()
     of, recover, body = acceptors.of, acceptors.recover, acceptors.body
@@ -312,7 +312,7 @@ def sutra(stage: Stage) -> None:
 
 @scenario(58, "late-preaccept", "EA: the owner's value gets no vote of those that have joined a ballot")
 def late_preaccept(stage: Stage) -> None:
-    """The same replicas. With the votes of 4 and of another one that is late, the owner would commit its payment."""
+    """Deliver a PreAccept after recovery chose a no-op. Late votes could let the command leader commit as well."""
     acceptors = _Acceptors()
     _, two, three, four, five = acceptors.nodes
     noop = acceptors.recover(two, 1002, (two, three, four))
@@ -325,7 +325,7 @@ def late_preaccept(stage: Stage) -> None:
 
 @scenario(61, "recovery-waits", "EV: what interferes, and does not know of it, is decided first")
 def recovery_waits(stage: Stage) -> None:
-    """The same replicas. 3 and 4 have heard of the payment; 2 has not, and has begun one from the same account."""
+    """Recover a deposit that replicas 3 and 4 pre-accepted while replica 2 started an interfering instance."""
     acceptors = _Acceptors()
     _, two, three, four, _ = acceptors.nodes
     for node in (three, four):
@@ -337,7 +337,7 @@ def recovery_waits(stage: Stage) -> None:
 
 @scenario(58, "slow-owner", "EA, XO", engine=EPAXOS)
 def slow_owner(stage: Stage) -> None:
-    """Recovery begins while the owner still runs."""
+    """Delay a command leader's messages, so that recovery starts while it is still running."""
     cluster = stage.make(5, changes={"recover_ms": 80, "answer_ms": 60})
     _spread(cluster, HOT)
     stage.progress(cluster, 10)
@@ -374,19 +374,19 @@ def _thrifty_peer_down(stage: Stage, nodes: int) -> None:
 
 @scenario(59, "thrifty-peer-down", "LIV", engine=EPAXOS)
 def thrifty_peer_down(stage: Stage) -> None:
-    """A replica that is asked first is dead, or frozen."""
+    """Power off or pause a member of the thrifty quorum in a five-replica cluster."""
     _thrifty_peer_down(stage, 5)
 
 
 @scenario(59, "thrifty-peer-down-7", "LIV", engine=EPAXOS)
 def thrifty_peer_down_7(stage: Stage) -> None:
-    """The same with seven replicas."""
+    """Power off or pause a member of the thrifty quorum in a seven-replica cluster."""
     _thrifty_peer_down(stage, 7)
 
 
 @scenario(60, "recovered-as-noop", "XO, the command is done once", engine=EPAXOS)
 def recovered_as_noop(stage: Stage) -> None:
-    """The owner comes back after its instance became a no-op: it proposes the commands again, in another one."""
+    """Resume a command leader whose instance was recovered as a no-op, so that it must repropose the command."""
     cluster = stage.make(5, changes={"recover_ms": 80, "thrifty": False})
     owner = cluster.ids[stage.rng.randrange(5)]
     others = [node for node in cluster.ids if node != owner]
@@ -412,7 +412,7 @@ def recovered_as_noop(stage: Stage) -> None:
     cluster.network.filter = lambda src, dst, message: None if owner in (src, dst) else 0
     cluster.run_until(lambda: where in decided, 15_000, "the others decide it")
     if not decided[where].is_noop:
-        return  # the one who had heard of it was enough to save it: this seed has nothing to tell
+        return  # Recovery preserved the command, so this seed does not exercise reproposal.
     cluster.network.filter = None
     cluster.thaw(owner)
     cluster.run_until(lambda: client.is_done, 4000, "the client is answered by the owner")
@@ -422,7 +422,7 @@ def recovered_as_noop(stage: Stage) -> None:
 
 @scenario(61, "recovery-circle", "LIV", engine=EPAXOS)
 def recovery_circle(stage: Stage) -> None:
-    """Two owners die that have begun interfering instances, each without knowing of the other's."""
+    """Kill two command leaders whose interfering instances do not depend on each other."""
     cluster = stage.make(5, changes={"thrifty": False})
     hot = Habits(requests=100_000, think_ms=30, accounts=1, transfer_share=0.0, outstanding=3)
     _spread(cluster, hot)
@@ -444,13 +444,13 @@ def recovery_circle(stage: Stage) -> None:
     for node in heard:
         cluster.kill(node)
     cluster.network.filter = None
-    stage.progress(cluster, 30)  # with three of five
+    stage.progress(cluster, 30)  # Three of five replicas remain.
     cluster.finish()
 
 
 @scenario(62, "endless-chain", "answers keep coming, MEM", TRUNCATING, engine=EPAXOS)
 def endless_chain(stage: Stage) -> None:
-    """All replicas write one key as fast as they can."""
+    """Saturate all replicas with writes to one key, which builds a continuous dependency chain."""
     cluster = stage.make(5, snapshot_every=100)
     habits = Habits(requests=10**6, think_ms=1, accounts=1, transfer_share=0.0, outstanding=16)
     _spread(cluster, habits)
@@ -465,7 +465,7 @@ def endless_chain(stage: Stage) -> None:
 
 @scenario(63, "tie-in-component", "EX", engine=EPAXOS)
 def tie_in_component(stage: Stage) -> None:
-    """Instances with the same seq depend on each other, and their commits come in different orders."""
+    """Reorder messages until mutually dependent instances have the same seq."""
     cluster = stage.make(5, changes={"thrifty": False})
     for node in cluster.ids:
         for client in cluster.add_clients(1, HOT):
@@ -496,7 +496,7 @@ def _has_tie(invariants: EPaxosInvariants) -> bool:
 
 @scenario(64, "read-held-commits", "LIN", engine=EPAXOS)
 def read_held_commits(stage: Stage) -> None:
-    """Commits are ten seconds late; what is written at one replica is read at another one meanwhile."""
+    """Delay one replica's Commits by ten seconds while clients of the other replicas read its writes."""
     cluster = stage.make(3)
     writers = cluster.add_clients(2, Habits(requests=100_000, think_ms=30, accounts=2))
     readers = cluster.add_clients(2, Habits(requests=100_000, think_ms=30, accounts=2, transfer_share=0.5))
@@ -518,7 +518,7 @@ def read_held_commits(stage: Stage) -> None:
 
 @scenario(65, "owner-restart-slot", "no instance is used twice", engine=EPAXOS)
 def owner_restart_slot(stage: Stage) -> None:
-    """Owners are killed right after a PreAccept has left, and start again at once."""
+    """Crash command leaders just after they send a PreAccept, and restart them quickly."""
     cluster = stage.make(3)
     _spread(cluster, HOT)
     stage.progress(cluster, 10)
@@ -548,7 +548,7 @@ def owner_restart_slot(stage: Stage) -> None:
 
 @scenario(66, "forgotten-preaccept", "EV", engine=EPAXOS)
 def forgotten_preaccept(stage: Stage) -> None:
-    """Power fails at replicas between a PreAccept and the disk."""
+    """Cut power to replicas between receiving a PreAccept and persisting it."""
     cluster = stage.make(5, changes={"thrifty": stage.rng.random() < 0.5})
     _spread(cluster, HOT)
     stage.progress(cluster, 10)
@@ -578,7 +578,7 @@ def forgotten_preaccept(stage: Stage) -> None:
 
 @scenario(67, "n7-fast-quorum", "four of seven are no fast quorum; EA", engine=EPAXOS)
 def n7_fast_quorum(stage: Stage) -> None:
-    """Four equal answers, the owner's included; then the owner dies."""
+    """Give a command leader four matching pre-accepts out of seven, including its own, and then kill it."""
     cluster = stage.make(7, changes={"thrifty": False, "answer_ms": 400})
     habits = Habits(requests=100_000, think_ms=30, own_share=1.0)
     _spread(cluster, habits)
@@ -604,7 +604,7 @@ def n7_fast_quorum(stage: Stage) -> None:
 
 @scenario(68, "collected-instance", "EA, the snapshot is taken", TRUNCATING, engine=EPAXOS)
 def collected_instance(stage: Stage) -> None:
-    """A replica comes back and asks about instances that the others have executed and forgotten."""
+    """Reconnect a replica after its peers have compacted the instances that it missed."""
     cluster = stage.make(5, snapshot_every=30)
     _spread(cluster, PIPELINED)
     stage.progress(cluster, 20)

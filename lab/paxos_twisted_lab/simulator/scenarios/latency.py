@@ -1,7 +1,7 @@
-"""EPaxos: what a crash costs the clients of the other replicas. Scenario 59, measured.
+"""Measurements of how an EPaxos replica's crash affects the other replicas' clients (scenario 59).
 
-Messages take a fixed time here, and the time-outs are the shipped ones. So latencies are exact but for a few
-milliseconds of disks and client links, and bounds can be given in round trips.
+Message latency is constant and timeouts have their production values. Request latency therefore varies only by a few
+milliseconds of disk and client link delay, and bounds can be stated in round trips.
 """
 
 from typing import NamedTuple
@@ -17,18 +17,18 @@ from paxos_twisted_lab.simulator.scenario import Stage, scenario
 
 TRIP_MS = 80
 SLACK_MS = 25
-"""Three syncs, the way from the client and back, and the end of a tick."""
+"""Allowance for three fsyncs, the client round trip and tick granularity."""
 
 WARM_UP_MS = 1000
 AFTERMATH_MS = 2000
 
 OWN_KEYS = Habits(requests=10**6, think_ms=10, own_share=1.0, timeout_ms=3000)
 ONE_KEY = Habits(requests=10**6, think_ms=10, accounts=1, transfer_share=0.0, timeout_ms=3000)
-"""Clients that stay with their replica, whatever happens."""
+"""A contended workload whose long timeout keeps each client on its replica."""
 
 
 class Request(NamedTuple):
-    """A request to a replica that went on. Milliseconds."""
+    """The timing of a request to a surviving replica, in milliseconds."""
 
     client: int
     call: int
@@ -36,25 +36,24 @@ class Request(NamedTuple):
 
     @property
     def latency(self) -> int:
-        """From the client's first sending to the answer."""
+        """The time from the first attempt to the reply."""
         return self.end - self.call
 
 
 class Crash(NamedTuple):
-    """What was measured."""
+    """Latency measurements around one crash."""
 
     at: int
     recovered: int
-    """When the last instance of the lost replica was decided."""
+    """The time at which the failed replica's last instance was decided."""
     usual: int
-    """The longest latency before."""
+    """The maximum latency before the crash."""
     after: list[Request]
-    """What was answered after the crash."""
+    """The requests that completed after the crash."""
 
 
 def _crash(stage: Stage, habits: Habits, *, is_noticed: bool) -> Crash:
-    """Lose one replica in the middle of the load: its process is killed, and its machine says so; or the machine
-    loses power, and says nothing."""
+    """Fail one replica under load, by killing its process if `resets_connections` or else by cutting its power."""
     settings = msgspec.structs.asdict(Settings(thrifty=stage.rng.random() < 0.7))
     cluster = stage.make(stage.rng.choice((3, 5, 7)), changes=settings, latency_ms=(TRIP_MS // 2, TRIP_MS // 2))
     cluster.run_until(lambda: all(not cluster.engine(node).lack for node in cluster.ids), 2000, "all replicas serve")
@@ -64,7 +63,7 @@ def _crash(stage: Stage, habits: Habits, *, is_noticed: bool) -> Crash:
     cluster.run(WARM_UP_MS + stage.rng.randrange(TRIP_MS))
     crash = cluster.scheduler.now_ms
     lost = cluster.ids[stage.rng.randrange(len(cluster.ids))]
-    # Its own client would go on elsewhere, with commands that depend on its open one.
+    # Disconnect the replica's own client, whose retries elsewhere would depend on its pending command.
     left = clients[cluster.ids.index(lost)]
     cluster.unreachable.update((left.number, node) for node in cluster.ids)
     if is_noticed:
@@ -87,7 +86,7 @@ def _crash(stage: Stage, habits: Habits, *, is_noticed: bool) -> Crash:
 
 
 def _watch_recovery(cluster: Cluster, lost: NodeId) -> int:
-    """Let time pass. Returns when the last instance of `lost` was decided."""
+    """Run for `OBSERVATION_MS`, and return the time at which the failed replica's last instance was decided."""
     replica, decided = cluster.ids.index(lost), evidence(cluster).decided
     known, last = 0, cluster.scheduler.now_ms
     for _ in range(AFTERMATH_MS):
@@ -100,8 +99,7 @@ def _watch_recovery(cluster: Cluster, lost: NodeId) -> int:
 
 @scenario(59, "crash-elsewhere", "a round trip at most", engine="epaxos")
 def crash_elsewhere(stage: Stage) -> None:
-    """A replica is killed. The clients of the others use keys of their own: requests that had asked the dead one take
-    one round trip more, and all later ones none."""
+    """Kill a replica under a conflict-free load. Only requests in flight to it take an extra round trip."""
     crash = _crash(stage, OWN_KEYS, is_noticed=True)
     longest = max(request.latency for request in crash.after)
     later = max(request.latency for request in crash.after if request.call > crash.at + TRIP_MS // 2 + SLACK_MS)
@@ -112,8 +110,7 @@ def crash_elsewhere(stage: Stage) -> None:
 
 @scenario(59, "crash-elsewhere-hot", "a round trip after the recovery", engine="epaxos")
 def crash_elsewhere_hot(stage: Stage) -> None:
-    """The same with clients that all write one key: they wait until what the dead replica had begun is recovered, and a
-    round trip at most beyond that."""
+    """Kill a replica under a contended load. Requests wait for its recovery plus at most one round trip."""
     crash = _crash(stage, ONE_KEY, is_noticed=True)
     took = crash.recovered - crash.at
     longest = max(request.latency for request in crash.after)
@@ -128,7 +125,7 @@ def crash_elsewhere_hot(stage: Stage) -> None:
 
 @scenario(59, "power-cut-elsewhere", "one time-out, once", engine="epaxos")
 def power_cut_elsewhere(stage: Stage) -> None:
-    """A machine loses power: no connection is closed. What had asked it waits for one time-out; nothing later does."""
+    """Power off a replica without closing its connections. Only the first requests wait for a timeout."""
     crash = _crash(stage, OWN_KEYS, is_noticed=False)
     time_out = Settings().answer_ms
     longest = max(request.latency for request in crash.after)

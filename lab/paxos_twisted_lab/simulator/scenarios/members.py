@@ -1,4 +1,4 @@
-"""Members that come, go and are replaced. [docs/engines.md, "How members change"]"""
+"""Scenarios with membership changes and upgrades."""
 
 from functools import partial
 
@@ -14,7 +14,7 @@ from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Stage, scenari
 
 
 def until_in_epoch(cluster: Cluster, epoch: int) -> None:
-    """All its members that run have got there."""
+    """Run until all members of `epoch` have entered it."""
     cluster.run_until(
         lambda: (
             cluster.membership.epoch >= epoch
@@ -26,7 +26,7 @@ def until_in_epoch(cluster: Cluster, epoch: int) -> None:
 
 
 def a_lost_disk_is_replaced(stage: Stage) -> None:
-    """One node after the other loses its disk, and is let in with an empty one."""
+    """Replace each node's disk in turn, and readmit the node through a membership change."""
     cluster = stage.make(3)
     cluster.add_clients(3, PIPELINED)
     for epoch, node in enumerate(stage.rng.sample(cluster.ids, 3), 1):
@@ -41,7 +41,7 @@ def a_lost_disk_is_replaced(stage: Stage) -> None:
 
 
 def a_learner_joins(stage: Stage) -> None:
-    """A node with an empty disk fetches the state and follows the log without a vote, up to the seal that names it."""
+    """Let a node with an empty disk catch up as a learner until a reconfiguration promotes it."""
     cluster = stage.make(3)
     cluster.add_clients(3, PIPELINED)
     machine = cluster.nodes[stage.rng.choice(cluster.ids)]
@@ -60,7 +60,7 @@ def a_learner_joins(stage: Stage) -> None:
 
 
 def two_operators(stage: Stage) -> None:
-    """Two changes are asked for at the same moment, at different nodes where there is no leader. One of them counts."""
+    """Request two membership changes at once (in EPaxos, on different nodes). Only one may take effect."""
     cluster = stage.make(5)
     cluster.add_clients(3, PIPELINED)
     stage.progress(cluster, 10)
@@ -75,7 +75,7 @@ def two_operators(stage: Stage) -> None:
 
 
 def members_change_under_faults(stage: Stage) -> None:
-    """Nodes lose their disks, are let in again, go and come back, while others crash and links fail."""
+    """Remove, add and replace members during crashes, partitions and disk loss."""
     cluster = stage.make(5)
     cluster.add_clients(3, PIPELINED)
     mix = dict.fromkeys(Mix.__struct_fields__, 0.0)
@@ -87,7 +87,7 @@ def members_change_under_faults(stage: Stage) -> None:
 
 
 def leavers_are_erased(stage: Stage) -> None:
-    """Two of three members leave while the third is cut off. They are erased as soon as the operator may."""
+    """Remove two of three members while the third is isolated, and erase them once the change is complete."""
     cluster = stage.make(3)
     cluster.add_clients(3, PIPELINED)
     *leavers, stays = cluster.ids
@@ -107,8 +107,7 @@ def leavers_are_erased(stage: Stage) -> None:
 
 
 def versions_change_under_faults(stage: Stage) -> None:
-    """Machines get the next version, whose bank counts otherwise, and go back. Then what is new is switched on, and at
-    that very moment one of them goes back once more."""
+    """Upgrade and downgrade nodes under faults, then downgrade one while the upgrade is being finalized."""
     cluster = stage.make(3, snapshot_every=40)
     cluster.add_clients(3, PIPELINED)
     mix = dict.fromkeys(Mix.__struct_fields__, 0.0) | {"versions": 4.0, "kill": 1.0, "power": 1.0, "partition": 1.0}
@@ -131,7 +130,7 @@ def versions_change_under_faults(stage: Stage) -> None:
 
 
 def a_life(stage: Stage) -> None:
-    """Members and versions change and backups are restored, among all faults that there are."""
+    """Mix membership changes, upgrades and backups with the default faults."""
     cluster = stage.make(5, snapshot_every=40)
     cluster.add_clients(3, LOAD)
     until_ms = cluster.scheduler.now_ms + 3000
@@ -145,7 +144,7 @@ def a_life(stage: Stage) -> None:
 
 @scenario(32, "shrink-and-grow", "AGR, DUR, LIV")
 def shrink_and_grow(stage: Stage) -> None:
-    """Five members become three, and five again. Each time all lose power, and then as many fail as may."""
+    """Shrink from five members to three and grow back. After each step, cut power and restart a bare majority."""
     cluster = stage.make(5)
     cluster.add_clients(3, PIPELINED)
     for epoch, size in enumerate((3, 5), 1):
@@ -166,7 +165,7 @@ def shrink_and_grow(stage: Stage) -> None:
 
 @scenario(33, "first-leader-falls", "AGR, ONE")
 def first_leader_falls(stage: Stage) -> None:
-    """The leader that a seal names loses power when it has proposed something, and before its disk knows."""
+    """Cut power to a new epoch's initial leader before its first proposal is durable."""
     cluster = stage.make(3)
     cluster.add_clients(3, PIPELINED)
     stage.progress(cluster, 10)
@@ -183,7 +182,7 @@ def first_leader_falls(stage: Stage) -> None:
 
 @scenario(36, "same-id-other-disk", "AGR, DUR")
 def same_id_other_disk(stage: Stage) -> None:
-    """A node that has voted in the new epoch comes back with an empty disk. The seal names its id, not this disk."""
+    """Replace a member's disk in a new epoch. The reconfiguration names its node ID, but not the new storage ID."""
     cluster = stage.make(3)
     cluster.add_clients(3, PIPELINED)
     cluster.operator.set_members(cluster.ids)

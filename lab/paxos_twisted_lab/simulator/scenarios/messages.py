@@ -1,4 +1,4 @@
-"""Messages that come twice, late, never, or in the wrong order: scenarios 17 to 24."""
+"""Scenarios with duplicated, delayed, lost and reordered messages (17 to 24)."""
 
 from typing import Any
 
@@ -12,7 +12,7 @@ from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Stage, scenari
 
 @scenario(17, "duplicates", "XO, AGR")
 def duplicates(stage: Stage) -> None:
-    """Every message comes twice, one copy very late."""
+    """Duplicate every message, delaying the copy by up to 1.5 seconds."""
     cluster = stage.make(3)
     cluster.add_rule(Rule(duplicate=1.0, duplicate_ms=1500))
     cluster.add_clients(3, LOAD)
@@ -28,7 +28,7 @@ def duplicates(stage: Stage) -> None:
 
 @scenario(18, "reorder", "AGR")
 def reorder(stage: Stage) -> None:
-    """Learn before Accept, Promise after its round has ended."""
+    """Delay Accepts so that later messages overtake them, and Promises until after their round has ended."""
     cluster = stage.make(3)
     cluster.add_rule(Rule(kinds=("Accept",), delay_ms=30, jitter_ms=30))
     cluster.add_rule(Rule(kinds=("Promise",), jitter_ms=400))
@@ -44,7 +44,7 @@ def reorder(stage: Stage) -> None:
 
 @scenario(19, "loss-20", "LIV under loss")
 def loss_20(stage: Stage) -> None:
-    """One message in five is lost, all the time."""
+    """Drop 20% of all messages."""
     cluster = stage.make(5)
     cluster.add_rule(Rule(loss=0.2))
     clients = cluster.add_clients(3, Habits(requests=30, think_ms=20))
@@ -54,7 +54,7 @@ def loss_20(stage: Stage) -> None:
 
 @scenario(20, "late-old-accept", "AGR")
 def late_old_accept(stage: Stage) -> None:
-    """Accepts of a deposed leader arrive after other values were decided in their slots."""
+    """Deliver a deposed leader's Accepts after other values were decided in their slots."""
     cluster = stage.make(5)
     cluster.add_clients(3, LOAD)
     stage.progress(cluster, 5)
@@ -81,8 +81,10 @@ def late_old_accept(stage: Stage) -> None:
 
 @scenario(21, "mixed-round-learns", "not decided")
 def mixed_round_learns(stage: Stage) -> None:
-    """Of five nodes only one other hears the leader, and its vote is late. It comes when the leader leads again, in a
-    higher round, and has the vote of a third node: three votes, but no three in one round."""
+    """Give the leader of five nodes three votes for one slot, but not all in the same round.
+
+    One follower's Learn is delayed until the leader has restarted in a higher round and has another follower's vote.
+    """
     cluster = stage.make(5)
     leader = cluster.need_leader()
     first, (slow, third) = engine_of(cluster, leader).round, stage.rng.sample(cluster.followers(), 2)
@@ -107,7 +109,7 @@ def mixed_round_learns(stage: Stage) -> None:
 
 @scenario(22, "decided-again", "ADU, XO")
 def decided_again(stage: Stage) -> None:
-    """The new leader does not know what was decided, and decides it again; the old one sees it twice."""
+    """Hide decisions from the followers, so that the next leader decides the same slots again."""
     cluster = stage.make(3)
     cluster.add_clients(3, PIPELINED)
     stage.progress(cluster, 5)
@@ -132,7 +134,7 @@ def decided_again(stage: Stage) -> None:
 
 @scenario(23, "same-command-two-slots", "XO")
 def same_command_two_slots(stage: Stage) -> None:
-    """The client repeats its request at the new leader, while the old Accept survives."""
+    """Make clients retry at a new leader that has also recovered their original proposals."""
     cluster = stage.make(3)
     clients = cluster.add_clients(3, LOAD)
     twice = 0
@@ -159,7 +161,7 @@ def same_command_two_slots(stage: Stage) -> None:
 
 @scenario(24, "redirect-loop", "clients are served, after a bounded number of tries")
 def redirect_loop(stage: Stage) -> None:
-    """The leader's machine loses power: all others go on naming it until their detectors say otherwise."""
+    """Power off the leader, so that followers keep redirecting to it until they suspect it."""
     cluster = stage.make(3)
     clients = cluster.add_clients(3, LOAD)
     stage.progress(cluster, 10)

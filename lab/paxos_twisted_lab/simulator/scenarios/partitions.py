@@ -1,4 +1,4 @@
-"""Links that break, in one direction or another: scenarios 7 to 16."""
+"""Scenarios with full, partial and asymmetric network partitions (7 to 16), and reads during them (38)."""
 
 from typing import Any
 
@@ -17,7 +17,7 @@ from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Stage, scenari
 
 @scenario(7, "duel", "AGR, LIV by back-off")
 def duel(stage: Stage) -> None:
-    """Two detectors name two leaders for long (the lab's detector: with the default one there is no duel)."""
+    """Provoke dueling proposers under monarchical election. The default sticky election avoids such duels."""
     cluster = stage.make(3, changes={"policy": "lab"})
     cluster.add_clients(3, LOAD)
     stage.progress(cluster)
@@ -32,7 +32,7 @@ def duel(stage: Stage) -> None:
 
 
 def _put_on_side(cluster: Cluster, clients: list[User], side: list[NodeId]) -> None:
-    """These clients reach these nodes only."""
+    """Make only the nodes in `side` reachable for these clients."""
     for client in clients:
         cluster.unreachable.update((client.number, node) for node in cluster.ids if node not in side)
         client.aim(side[0])
@@ -40,7 +40,7 @@ def _put_on_side(cluster: Cluster, clients: list[User], side: list[NodeId]) -> N
 
 @scenario(8, "isolated-leader", "no decision on the leader's side; LIN")
 def isolated_leader(stage: Stage) -> None:
-    """The leader is cut off together with some clients."""
+    """Isolate the leader together with some of the clients."""
     cluster = stage.make(5)
     inside = cluster.add_clients(2, LOAD)
     cluster.add_clients(2, LOAD)
@@ -48,7 +48,7 @@ def isolated_leader(stage: Stage) -> None:
     leader = cluster.need_leader()
     cluster.isolate(leader)
     _put_on_side(cluster, inside, [leader])
-    cluster.run(60)  # what was decided before may still be applied and answered
+    cluster.run(60)  # Let earlier decisions be applied and acknowledged.
     slot, answered = cluster.adu(leader), sum(client.answered_count for client in inside)
     cluster.run(2000)
     stage.check(cluster.adu(leader) == slot, "the cut-off leader decides nothing")
@@ -61,10 +61,12 @@ def isolated_leader(stage: Stage) -> None:
 @scenario(38, "old-leader-read", "LIN")
 @scenario(38, "old-primary-read", "LIN", engine="primary-backup")
 def old_leader_read(stage: Stage) -> None:
-    """Clients ask for balances at a leader that was just replaced, and does not know it: its clock hardly moves, and of
-    all messages only its questions whether it still leads get through, with late answers."""
+    """Send reads to a deposed leader that has not noticed its replacement.
+
+    Its clock is almost stopped, and only its leadership confirmations get through, with some replies delayed.
+    """
     cluster = stage.make(5)
-    # They wait for late answers, and some of them ask while others wait.
+    # The readers outwait delayed replies, and some reads arrive while a confirmation is pending.
     patient = msgspec.structs.replace(LOAD, reads=True, accounts=2, timeout_ms=3000, think_ms=800, outstanding=2)
     readers = cluster.add_clients(3, patient)
     writers = cluster.add_clients(3, msgspec.structs.replace(LOAD, accounts=2))
@@ -99,7 +101,7 @@ def old_leader_read(stage: Stage) -> None:
 
 @scenario(38, "new-leader-read", "LIN")
 def new_leader_read(stage: Stage) -> None:
-    """Clients ask for balances while a new leader has yet to decide again what the one before has answered."""
+    """Send reads while a new leader is still recovering slots that its predecessor acknowledged."""
     cluster = stage.make(5)
     cluster.add_clients(3, msgspec.structs.replace(LOAD, accounts=2, think_ms=5))
     cluster.add_clients(4, msgspec.structs.replace(LOAD, accounts=2, think_ms=20, reads=True))
@@ -118,7 +120,7 @@ def new_leader_read(stage: Stage) -> None:
 @scenario(38, "far-reads", "LIV, LIN")
 @scenario(38, "pb-far-reads", "the same", engine="primary-backup")
 def far_reads(stage: Stage) -> None:
-    """A message between two nodes takes longer than they wait before they ask again where to read."""
+    """Send reads over links whose latency exceeds the ReadIndex retry interval."""
     cluster = stage.make(5, latency_ms=(30, 35))
     cluster.add_clients(2, LOAD)
     stage.progress(cluster, 10)
@@ -131,7 +133,7 @@ def far_reads(stage: Stage) -> None:
 
 @scenario(9, "returning-loner", "STB, rounds bounded")
 def returning_loner(stage: Stage) -> None:
-    """One node is alone for two hundred time-outs and comes back."""
+    """Isolate a follower for 200 failure timeouts, then reconnect it."""
     cluster = stage.make(5)
     cluster.run(300)
     loner = cluster.followers()[stage.rng.randrange(4)]
@@ -149,7 +151,7 @@ def returning_loner(stage: Stage) -> None:
 
 @scenario(10, "deaf-node", "STB, LIV")
 def deaf_node(stage: Stage) -> None:
-    """The highest id sends but hears nothing: it looks alive for ever."""
+    """Drop all inbound traffic of the node with the highest ID, whose own messages still get through."""
     cluster = stage.make(3)
     cluster.add_clients(3, LOAD)
     stage.progress(cluster)
@@ -166,7 +168,7 @@ def deaf_node(stage: Stage) -> None:
 
 @scenario(11, "mute-leader", "LIV")
 def mute_leader(stage: Stage) -> None:
-    """The leader hears but cannot send."""
+    """Drop all of the leader's outbound traffic."""
     cluster = stage.make(3)
     cluster.add_clients(3, LOAD)
     stage.progress(cluster)
@@ -187,7 +189,7 @@ def _star(cluster: Cluster, hub: NodeId) -> None:
 
 @scenario(12, "star", "LIV, the hub leads")
 def star(stage: Stage) -> None:
-    """All links are cut but those of one follower."""
+    """Cut all links except those of one follower."""
     cluster = stage.make(5)
     cluster.add_clients(3, LOAD)
     stage.progress(cluster)
@@ -203,7 +205,7 @@ def star(stage: Stage) -> None:
 
 @scenario(13, "constrained", "LIV, the hub catches up")
 def constrained(stage: Stage) -> None:
-    """As the star, but the hub is far behind: electable is who is connected, not who has the longest log."""
+    """Form a star around a lagging follower. Election must depend on connectivity, not on log length."""
     cluster = stage.make(5)
     cluster.add_clients(3, PIPELINED)
     stage.progress(cluster)
@@ -219,7 +221,7 @@ def constrained(stage: Stage) -> None:
 
 @scenario(14, "chain", "STB bounded")
 def chain(stage: Stage) -> None:
-    """Of three links one is cut."""
+    """Cut one link of a three-node cluster."""
     cluster = stage.make(3)
     cluster.add_clients(3, LOAD)
     stage.progress(cluster)
@@ -235,7 +237,7 @@ def chain(stage: Stage) -> None:
 
 @scenario(15, "half-switch", "STB, LIV")
 def half_switch(stage: Stage) -> None:
-    """1, 2, 3 see each other, 4 sees only 2, 5 only 3."""
+    """Keep nodes 1, 2 and 3 fully connected, and connect node 4 only to 2 and node 5 only to 3."""
     cluster = stage.make(5)
     cluster.add_clients(3, LOAD)
     stage.progress(cluster)
@@ -252,7 +254,7 @@ def half_switch(stage: Stage) -> None:
 
 @scenario(16, "flapping-link", "throughput > 0, STB bounded")
 def flapping_link(stage: Stage) -> None:
-    """A link of the leader toggles every half time-out."""
+    """Toggle one of the leader's links every half failure timeout."""
     cluster = stage.make(5)
     cluster.add_clients(3, LOAD)
     stage.progress(cluster)

@@ -1,4 +1,4 @@
-"""Users whose rights and room change while they work. [paxos_twisted.statemachine.users]"""
+"""Scenarios in which user permissions and quotas change under load."""
 
 from msgspec.structs import replace
 
@@ -11,7 +11,7 @@ RIGHTS = ("all", "account 1", "account 2", "account *")
 
 
 def rights_change(stage: Stage) -> None:
-    """Users get rights, lose them, are removed and let in again, while nodes crash and fetch snapshots."""
+    """Grant and revoke permissions and recreate users, during crashes and state transfers."""
     cluster = stage.make(3, snapshot_every=30)
     rng, end_ms = stage.rng, cluster.scheduler.now_ms + 2500
     cluster.add_clients(1, PIPELINED)
@@ -32,7 +32,7 @@ def rights_change(stage: Stage) -> None:
     mix = dict.fromkeys(Mix.__struct_fields__, 0.0) | {"kill": 2.0, "partition": 1.0, "freeze": 1.0, "members": 0.5}
     Nemesis(cluster, Mix(**mix), cluster.stream("nemesis"), 200, end_ms)
     cluster.run(2500)
-    if not refusals():  # so far chance has left everybody the rights that he needed
+    if not refusals():  # No random change caused a denial, so force one.
         cluster.operator.change_users("set", "dora", ())
         cluster.add_clients(1, PIPELINED, name="dora")
         cluster.run_until(lambda: refusals() > 0, 2 * cluster.liveness_ms(), "a user without rights is refused")
@@ -41,7 +41,7 @@ def rights_change(stage: Stage) -> None:
 
 
 def room_runs_out(stage: Stage) -> None:
-    """Users fill their parts of the state and take over each other's rows, while nodes crash and fetch snapshots."""
+    """Let users exhaust their quotas and overwrite each other's rows, during crashes and state transfers."""
     cluster = stage.make(3, snapshot_every=30)
     habits = replace(PIPELINED, accounts=200, transfer_share=0.3)
     for name in NAMES:
@@ -60,5 +60,5 @@ def room_runs_out(stage: Stage) -> None:
 for engine in ("multipaxos", "epaxos", "primary-backup"):
     limits = small(slots_kept=0, piece_bytes=100, truncate_rows=4)
     scenario(35, f"rights-change-{engine}", "XO, EQ", limits, engine=engine)(rights_change)
-    if engine == "epaxos":  # where all commands have one order, nothing depends on faults
+    if engine == "epaxos":  # With a totally ordered log, quota accounting does not depend on faults.
         scenario(35, "room-runs-out", "EQ", limits, engine=engine)(room_runs_out)

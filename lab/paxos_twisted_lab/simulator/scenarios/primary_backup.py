@@ -1,4 +1,4 @@
-"""Primary-backup: primaries that die, are cut off or are wrongly suspected, with an auction: scenarios 69 to 74."""
+"""Primary-backup scenarios with crashed, partitioned and falsely suspected primaries (mainly 69 to 74)."""
 
 from typing import Any
 
@@ -22,7 +22,7 @@ def _other_primary(cluster: Cluster, old: NodeId) -> None:
 
 
 def _whole_view(cluster: Cluster) -> NodeId:
-    """Wait until all nodes are in the view. Returns the primary."""
+    """Run until all nodes are in the view, and return the primary."""
     cluster.run_until(
         lambda: len(evidence(cluster).newest_view().members) == len(cluster.ids) and cluster.leader() is not None,
         4 * cluster.liveness_ms(),
@@ -33,7 +33,7 @@ def _whole_view(cluster: Cluster) -> NodeId:
 
 @scenario(69, "primary-dies-acked", "DUR, LIN", engine=PB, application="auction")
 def primary_dies_acked(stage: Stage) -> None:
-    """The primary dies right after its answer, again and again."""
+    """Repeatedly crash the primary just after it replies to a client."""
     cluster = stage.make(3)
     cluster.add_clients(4, BIDDERS)
     for _ in range(4):
@@ -50,7 +50,7 @@ def primary_dies_acked(stage: Stage) -> None:
 
 @scenario(33, "first-primary-falls", "AGR, ONE", engine=PB)
 def first_primary_falls(stage: Stage) -> None:
-    """The primary that a seal names loses power in its first view. A node that has missed the seal comes back."""
+    """Cut power to a new epoch's initial primary, and restart a node that missed the reconfiguration."""
     cluster = stage.make(3)
     cluster.add_clients(3, PIPELINED)
     stage.progress(cluster, 10)
@@ -72,7 +72,7 @@ def first_primary_falls(stage: Stage) -> None:
 
 @scenario(70, "primary-dies-sending", "one primary, EQ afterwards", engine=PB)
 def primary_dies_sending(stage: Stage) -> None:
-    """The primary dies when one of two backups has its updates."""
+    """Kill the primary when only one of its two backups has its latest updates."""
     cluster = stage.make(3)
     cluster.add_clients(3, PIPELINED)
     for _ in range(3):
@@ -89,7 +89,7 @@ def primary_dies_sending(stage: Stage) -> None:
 
 
 def _drop_updates(cluster: Cluster, primary: NodeId, deaf: NodeId) -> None:
-    """From now on the updates of the primary do not reach `deaf`. Returns when it has sent some."""
+    """Drop the primary's updates to one backup, and run until the primary has sent a few."""
     said = 0
 
     def half(src: NodeId, dst: NodeId, message: Any) -> int | None:
@@ -105,7 +105,7 @@ def _drop_updates(cluster: Cluster, primary: NodeId, deaf: NodeId) -> None:
 
 @scenario(70, "primary-dies-queueing", "one primary, EQ afterwards", engine=PB)
 def primary_dies_queueing(stage: Stage) -> None:
-    """A new primary dies when one of the others has its view, and with it the leader queue."""
+    """Kill a new primary when only one peer has received its view, which includes the order of succession."""
     cluster = stage.make(5)
     cluster.add_clients(3, PIPELINED)
     for _ in range(2):
@@ -124,7 +124,7 @@ def primary_dies_queueing(stage: Stage) -> None:
 
 
 def _tell_view_to(cluster: Cluster, first: NodeId) -> NodeId:
-    """From now on a new view is told to `first` only. Returns the first primary that tells one."""
+    """Deliver NewView only to `receiver`, and return the first primary that sends one."""
     said: list[NodeId] = []
 
     def once(src: NodeId, dst: NodeId, message: Any) -> int | None:
@@ -139,7 +139,7 @@ def _tell_view_to(cluster: Cluster, first: NodeId) -> NodeId:
 
 
 def _cut_off(stage: Stage, cluster: Cluster) -> NodeId:
-    """Cut the primary off from the others; some clients reach only it, others only them. Returns it."""
+    """Isolate the primary together with half of the clients, and return it."""
     primary = _whole_view(cluster)
     cluster.isolate(primary, "hold" if stage.rng.random() < 0.3 else "drop")
     for number, client in enumerate(cluster.clients):
@@ -151,7 +151,7 @@ def _cut_off(stage: Stage, cluster: Cluster) -> NodeId:
 
 @scenario(71, "pb-partition", "one line of bids", engine=PB, application="auction")
 def pb_partition(stage: Stage) -> None:
-    """The primary is cut off and not dead, with clients on its side."""
+    """Isolate a running primary together with some of the clients."""
     cluster = stage.make(3)
     cluster.add_clients(6, BIDDERS)
     stage.progress(cluster, 20)
@@ -167,7 +167,7 @@ def pb_partition(stage: Stage) -> None:
 
 @scenario(71, "pb-split", "shows what mode no-partitions does not give", engine=PB, application="auction")
 def pb_split(stage: Stage) -> None:
-    """The same in mode no-partitions. This is meant to go wrong: two primaries take bids, and both say "success"."""
+    """Isolate the primary in no-partitions mode. Split brain is expected: both primaries acknowledge bids."""
     cluster = stage.make(3, changes={"mode": NO_PARTITIONS})
     cluster.add_clients(6, Habits(requests=100_000, think_ms=40, accounts=1, transfer_share=0.0))
     stage.progress(cluster, 20)
@@ -176,7 +176,7 @@ def pb_split(stage: Stage) -> None:
     sides = (range(1, 6, 2), range(0, 6, 2))
 
     def successes(side: range) -> list[str]:
-        """The bids that clients of this side were told to be the highest ones, since the cut."""
+        """Describe the bids that succeeded on one side since the partition began."""
         sessions = {session for number in side for session, _, _ in cluster.clients[number].answers}
         return [
             f"    {operation.op.bidder} bids {operation.op.amount} for {operation.op.name!r}: success"
@@ -202,13 +202,13 @@ def pb_split(stage: Stage) -> None:
 
 @scenario(70, "primary-dies-joining", "what is committed the new member has", engine=PB)
 def primary_dies_joining(stage: Stage) -> None:
-    """The primary dies when a view with a new member is decided: that one must have everything."""
+    """Kill the primary while it adds a node to the view. That node must have every committed slot."""
     cluster = stage.make(3)
     cluster.add_clients(3, LOAD)
     stage.progress(cluster, 15)
     primary = _whole_view(cluster)
     joining, other = [node for node in cluster.ids if node != primary]
-    cluster.disk(other).is_full = True  # it may vote for nothing now, and is in no view
+    cluster.disk(other).is_full = True  # Keep this node from voting and out of the view.
     cluster.isolate(joining)
     cluster.run(3 * cluster.settings.delay_ms)
     cluster.disk(other).is_full = False
@@ -234,7 +234,7 @@ def primary_dies_joining(stage: Stage) -> None:
 
 @scenario(69, "primary-loses-disk", "DUR, LIV", engine=PB)
 def primary_loses_disk(stage: Stage) -> None:
-    """The only backup dies while the third node catches up. Then the primary loses its disk."""
+    """Kill the only backup while the third node is catching up, then erase the primary's disk."""
     cluster = stage.make(3)
     cluster.add_clients(2, LOAD)
     primary = _whole_view(cluster)
@@ -256,7 +256,7 @@ def primary_loses_disk(stage: Stage) -> None:
 
 @scenario(72, "pb-false-suspicion", "the old primary is refused by its epoch", engine=PB)
 def pb_false_suspicion(stage: Stage) -> None:
-    """The primary is taken for dead and lives."""
+    """Make the backups suspect a primary that is still running."""
     cluster = stage.make(3)
     cluster.add_clients(4, PIPELINED)
     for _ in range(3):
@@ -289,7 +289,7 @@ def pb_false_suspicion(stage: Stage) -> None:
 
 @scenario(73, "bid-retry", "XO, the same answer", engine=PB, application="auction")
 def bid_retry(stage: Stage) -> None:
-    """A bid is taken, its answer is lost, the primary dies, and the client asks again."""
+    """Lose the reply to an applied request and kill the primary, so that the client retries."""
     cluster = stage.make(3)
     cluster.add_clients(2, BIDDERS)
     stage.progress(cluster, 30)
@@ -311,7 +311,7 @@ def bid_retry(stage: Stage) -> None:
 
 @scenario(74, "close-race", "no bid after the end, one winner", engine=PB, application="auction")
 def close_race(stage: Stage) -> None:
-    """Bids, deadlines and closings around fail-overs, with clocks that are two seconds apart."""
+    """Race bids against auction deadlines across failovers, with clocks that are two seconds apart."""
     cluster = stage.make(3)
     for node, skew_ms in zip(cluster.ids, (-2000, 0, 2000), strict=True):
         cluster.nodes[node].clock.wall_skew_ms = skew_ms

@@ -1,4 +1,4 @@
-"""A node comes back from far behind while clients go on writing: scenario 79, for every engine."""
+"""Scenarios in which a node rejoins from far behind under write load (79), for every engine."""
 
 from collections import deque
 from functools import partial
@@ -25,20 +25,20 @@ SCARCE = small(
     ahead_bytes=1000,
     log_kept_bytes=KEPT,
 )
-"""As if a few hundred commands filled all room that a log may take."""
+"""Limits at which a few hundred commands fill the retained log."""
 
 WRITERS = Habits(requests=100_000, think_ms=5, accounts=40, outstanding=8)
 
 PIECE_MS = 200
-"""Pieces of snapshots are so late: the line to the laggard is slow."""
+"""The delay of each snapshot chunk, which simulates a slow link to the lagging node."""
 
 
 LOOKS = (READY_LAG_MS + 300) // 10
-"""What was decided so many looks ago, 10 ms apart, a ready node has: it may learn a little late how far others are."""
+"""The number of 10 ms samples by which a ready node may lag, allowing for delayed progress reports."""
 
 
 def _go_away(stage: Stage) -> tuple[Cluster, NodeId]:
-    """A node is away until what it lacks is truncated, and the line to it is slow."""
+    """Keep a node down until the slots that it missed are compacted, and slow down snapshot transfers."""
     cluster = stage.make(3, snapshot_every=30)
     cluster.add_clients(4, WRITERS)
     stage.progress(cluster, 50)
@@ -55,8 +55,7 @@ def _go_away(stage: Stage) -> tuple[Cluster, NodeId]:
 
 
 def _arrives(stage: Stage) -> None:
-    """A node comes back. It must arrive, however slow its line, however much clients write, and nobody may keep more
-    than a bounded part of the log in memory meanwhile."""
+    """Restart a lagging node. It must catch up despite the slow link and the load, while memory stays bounded."""
     cluster, away = _go_away(stage)
     cluster.isolate(away)
     cluster.restart(away)
@@ -73,7 +72,7 @@ def _arrives(stage: Stage) -> None:
 
 
 def _watch(stage: Stage, cluster: Cluster, decided: deque[int]) -> None:
-    """Look at what the engines keep and say, every 10 ms. `decided`: how much was, the last times."""
+    """Check every engine's memory use and readiness each 10 ms. `decided` contains the recent log lengths."""
     decided.append(len(cluster.model.results))
     for node in cluster.ids:
         engine = cluster.nodes[node].engine
@@ -87,7 +86,7 @@ def _watch(stage: Stage, cluster: Cluster, decided: deque[int]) -> None:
 
 
 def _is_needed(stage: Stage) -> None:
-    """A node comes back, and another one dies before it is there: the others cannot go on without it."""
+    """Kill another node while a lagging node catches up, so that the quorum depends on the lagging node."""
     cluster, away = _go_away(stage)
     cluster.restart(away)
     cluster.run(stage.rng.randrange(20, 600))

@@ -1,4 +1,4 @@
-"""Nodes that fall behind, truncated logs, state transfer, sessions: scenarios 25 to 31."""
+"""Scenarios with lagging nodes, log compaction, state transfer and sessions (25 to 31)."""
 
 from typing import Any
 
@@ -13,11 +13,11 @@ from paxos_twisted_lab.simulator.reduced_limits import small
 from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Stage, scenario
 
 TRUNCATING = small(slots_kept=0, piece_bytes=20, truncate_rows=4)
-"""Nothing is kept behind a snapshot, and a snapshot has several pieces."""
+"""Limits that compact the whole log before a snapshot, and split snapshots into many chunks."""
 
 
 def _fall_behind(stage: Stage, cluster: Cluster, requests: int) -> NodeId:
-    """Cut a follower off while the others answer so many requests; return it, still cut off."""
+    """Isolate a follower while `requests` requests succeed, and return it, still isolated."""
     laggard = cluster.followers()[0]
     cluster.isolate(laggard)
     stage.progress(cluster, requests, 20_000)
@@ -35,7 +35,7 @@ def _installed(cluster: Cluster, node: NodeId) -> int:
 
 @scenario(25, "session-in-snapshot", "XO", TRUNCATING)
 def session_in_snapshot(stage: Stage) -> None:
-    """A retry reaches a node that got its state by snapshot."""
+    """Retry a request on a node that received its session table in a snapshot."""
     cluster = stage.make(3, snapshot_every=10)
     cluster.add_clients(3, LOAD)
     stage.progress(cluster, 5)
@@ -46,14 +46,14 @@ def session_in_snapshot(stage: Stage) -> None:
         lambda: any(key[0] == client.client for key in cluster.model.first), 1000, "the request is executed"
     )
     if client.is_done:
-        return  # the answer was on its way already: this seed has nothing to tell
+        return  # The reply has already arrived, so this seed does not exercise the retry.
     cluster.unreachable.update((client.number, node) for node in cluster.ids if node != laggard)
     stage.progress(cluster, 30)
     cluster.rejoin(laggard)
     _catches_up(cluster, laggard)
     stage.check(_installed(cluster, laggard) > 0, "it got a snapshot")
     leader = cluster.need_leader()
-    cluster.isolate(leader)  # of the two others, the one with the snapshot may lead now
+    cluster.isolate(leader)  # The node that installed the snapshot may now become leader.
     stage.progress(cluster, 10)
     cluster.finish()
     stage.check(client.is_done and client.answered_count == 1, "the client got its answer")
@@ -61,7 +61,7 @@ def session_in_snapshot(stage: Stage) -> None:
 
 @scenario(26, "expired-session", "refused everywhere", small(shards=2))
 def expired_session(stage: Stage) -> None:
-    """A retry comes very late, after its session has expired."""
+    """Retry a request after its session has expired."""
     cluster = stage.make(3, session_expiry=30)
     cluster.add_clients(3, LOAD)
     stage.progress(cluster, 5)
@@ -87,7 +87,7 @@ def expired_session(stage: Stage) -> None:
 
 @scenario(27, "laggard-log", "LIV")
 def laggard_log(stage: Stage) -> None:
-    """A follower is away for 500 slots, and the others still have their log."""
+    """Isolate a follower for 500 requests while its peers retain their logs."""
     cluster = stage.make(5)
     cluster.add_clients(4, PIPELINED)
     laggard = _fall_behind(stage, cluster, 500)
@@ -99,7 +99,7 @@ def laggard_log(stage: Stage) -> None:
 
 @scenario(28, "laggard-snapshot", "EQ, LIV", TRUNCATING)
 def laggard_snapshot(stage: Stage) -> None:
-    """A follower is away until what it lacks is truncated."""
+    """Isolate a follower until the slots that it missed are compacted."""
     cluster = stage.make(5, snapshot_every=40)
     cluster.add_clients(4, PIPELINED)
     laggard = _fall_behind(stage, cluster, 200)
@@ -111,7 +111,7 @@ def laggard_snapshot(stage: Stage) -> None:
 
 @scenario(29, "truncated-promise", "AGR, the candidate catches up first", TRUNCATING)
 def truncated_promise(stage: Stage) -> None:
-    """The only node that may stand for election is behind, and the others have truncated what it lacks."""
+    """Allow only a lagging node to campaign, after its peers have compacted the slots that it missed."""
     cluster = stage.make(3, snapshot_every=20)
     cluster.add_clients(3, LOAD)
     laggard = _fall_behind(stage, cluster, 80)
@@ -131,7 +131,7 @@ def truncated_promise(stage: Stage) -> None:
 
 @scenario(29, "truncated-promise-starved", "AGR, it does not lead", TRUNCATING)
 def truncated_promise_starved(stage: Stage) -> None:
-    """The same, and nothing of what it lacks reaches it: promises alone must not make it leader."""
+    """Block catch-up for the only candidate. Promises from compacted logs alone must not elect it."""
     cluster = stage.make(3, snapshot_every=20)
     cluster.add_clients(3, LOAD)
     laggard = _fall_behind(stage, cluster, 80)
@@ -153,7 +153,7 @@ def truncated_promise_starved(stage: Stage) -> None:
 
 @scenario(30, "snapshot-cut", "EQ, never half installed", TRUNCATING)
 def snapshot_cut(stage: Stage) -> None:
-    """Pieces get lost, and one of them is not what its sender has."""
+    """Drop some snapshot chunks, corrupt one, and interrupt the transfer."""
     cluster = stage.make(3, snapshot_every=30)
     cluster.add_clients(3, LOAD)
     laggard = _fall_behind(stage, cluster, 80)
@@ -185,7 +185,7 @@ def snapshot_cut(stage: Stage) -> None:
 
 @scenario(30, "snapshot-giver-dies", "LIV", TRUNCATING)
 def snapshot_giver_dies(stage: Stage) -> None:
-    """A node dies while another one fetches its snapshot. A third one has all that, too, and is asked at once."""
+    """Kill the source of a snapshot transfer. The receiver must switch promptly to another peer."""
     cluster = stage.make(3, snapshot_every=30)
     cluster.add_clients(3, LOAD)
     laggard = _fall_behind(stage, cluster, 80)
@@ -206,7 +206,7 @@ def snapshot_giver_dies(stage: Stage) -> None:
 
 @scenario(31, "crash-in-install", "PRO, ADU", TRUNCATING)
 def crash_in_install(stage: Stage) -> None:
-    """Power fails at each write of the installation of a snapshot."""
+    """Cut power at random points during a snapshot installation."""
     cluster = stage.make(3, snapshot_every=20)
     cluster.add_clients(3, LOAD)
     laggard = _fall_behind(stage, cluster, 80)

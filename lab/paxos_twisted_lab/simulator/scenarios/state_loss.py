@@ -1,4 +1,4 @@
-"""Nodes that have forgotten what they promised must not vote again, whoever is up to say so: scenarios 75 to 80."""
+"""Scenarios that check that a node with lost durable state cannot vote, whichever peers are up (75 to 80)."""
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted_lab.simulator.cluster import Cluster
@@ -6,7 +6,7 @@ from paxos_twisted_lab.simulator.scenario import LOAD, Stage, scenario
 
 
 def _stands_still(stage: Stage, cluster: Cluster, text: str) -> None:
-    cluster.run(500)  # answers that were on their way
+    cluster.run(500)  # Let replies in flight arrive.
     answered = cluster.answered()
     cluster.run(3000)
     stage.check(cluster.answered() == answered, text)
@@ -14,7 +14,7 @@ def _stands_still(stage: Stage, cluster: Cluster, text: str) -> None:
 
 @scenario(75, "two-lost-disks", "no answer, AGR")
 def two_lost_disks(stage: Stage) -> None:
-    """Two of three nodes lose their disks and are started as new ones, first beside the third, then without it."""
+    """Reinitialize two of three nodes with empty disks, and run them without and then with the third node."""
     cluster = stage.make(3)
     cluster.add_clients(3, LOAD)
     stage.progress(cluster, 20)
@@ -31,7 +31,11 @@ def two_lost_disks(stage: Stage) -> None:
 
 
 def _set_back(stage: Stage, *, is_unnoticed: bool) -> tuple[Cluster, NodeId, NodeId, NodeId]:
-    """One node comes back with an older disk, of which only one other knows: the third was away."""
+    """Roll back one node's disk so that only one peer, the witness, can detect it.
+
+    Returns:
+        The cluster, the isolated node, the witness and the rolled-back node.
+    """
     cluster = stage.make(3)
     cluster.add_clients(3, LOAD)
     stage.progress(cluster, 10)
@@ -50,7 +54,7 @@ def _set_back(stage: Stage, *, is_unnoticed: bool) -> tuple[Cluster, NodeId, Nod
 
 @scenario(76, "copy-and-who-was-away", "no answer until the witness is back, AGR")
 def copy_and_who_was_away(stage: Stage) -> None:
-    """An older copy comes back while only a node is up that was away, and cannot know."""
+    """Start a node from an old copy while the only running peer is unable to detect the rollback."""
     cluster, away, witness, forgetful = _set_back(stage, is_unnoticed=False)
     cluster.kill(witness)
     cluster.rejoin(away)
@@ -64,8 +68,7 @@ def copy_and_who_was_away(stage: Stage) -> None:
 
 @scenario(77, "refused-for-good", "no answer without the witness, AGR")
 def refused_for_good(stage: Stage) -> None:
-    """A whole disk was set back, which no file shows. Its node is refused, and starts again while nobody is up who
-    knows."""
+    """Fence a node after a block-level rollback, then restart it while the witness is down."""
     cluster, away, witness, forgetful = _set_back(stage, is_unnoticed=True)
     cluster.restart(forgetful)
     cluster.run_until(lambda: cluster.nodes[forgetful].rejections > 0, 3000, "the witness refuses it")
@@ -82,7 +85,7 @@ def refused_for_good(stage: Stage) -> None:
 
 @scenario(78, "lost-while-beginning", "AGR")
 def lost_while_beginning(stage: Stage) -> None:
-    """Disks are lost while a new cluster begins. It may never begin then, but it must not begin twice."""
+    """Lose disks during bootstrap. The cluster may fail to bootstrap, but must not do so twice."""
     cluster = stage.make(3, waits=False)
     cluster.allowed_stops.update(cluster.ids)
     cluster.add_clients(3, LOAD)
@@ -102,7 +105,7 @@ def lost_while_beginning(stage: Stage) -> None:
 
 @scenario(79, "young-copy", "refused, AGR")
 def young_copy(stage: Stage) -> None:
-    """A copy lacks only the last moment before all lost power: nobody has noted how many records there were since."""
+    """Restore a copy from just before a total power loss, when no peer has persisted the node's later progress."""
     cluster = stage.make(3)
     cluster.add_clients(3, LOAD)
     stage.progress(cluster, 10)
@@ -126,8 +129,11 @@ def young_copy(stage: Stage) -> None:
 
 @scenario(80, "lost-after-change", "they are told, LIV")
 def lost_after_change(stage: Stage) -> None:
-    """The members have changed, so a node that lost its disk since then finds nobody who speaks with it. It is told why
-    all the same, and let in with the next change."""
+    """Lose two disks after a membership change.
+
+    The empty nodes are in the wrong epoch to complete a handshake. They must still learn that they are fenced, and the
+    next change must readmit them.
+    """
     cluster = stage.make(5)
     cluster.add_clients(3, LOAD)
     cluster.operator.set_members(cluster.ids)
