@@ -8,13 +8,13 @@ from typing import Any
 
 from benchmarks.load import run_load
 from benchmarks.sample import Sample
-from benchmarks.systems.paxos_cluster import bank_session
+from benchmarks.systems.paxos_cluster import open_bank_session
 from benchmarks.systems.system import System
 from paxos_twisted_lab.local.cluster import LocalCluster
 
 
 @contextmanager
-def scratch(directory: Path | None = None) -> Iterator[Path]:
+def scratch_directory(directory: Path | None = None) -> Iterator[Path]:
     """Create a temporary directory under `directory`, or under the current directory.
 
     The default avoids /tmp, which may be a tmpfs where fsync costs nothing.
@@ -24,32 +24,32 @@ def scratch(directory: Path | None = None) -> Iterator[Path]:
 
 
 @contextmanager
-def running(system: System, directory: Path | None) -> Iterator[Path]:
+def run_system(system: System, directory: Path | None) -> Iterator[Path]:
     """Run `system` in a temporary directory, and yield that directory."""
-    with scratch(directory) as folder:
+    with scratch_directory(directory) as work_dir:
         try:
-            system.start(folder)
-            yield folder
+            system.start(work_dir)
+            yield work_dir
         finally:
             system.stop()
 
 
 @contextmanager
-def serving(directory: Path | None, **about: Any) -> Iterator[LocalCluster]:
+def run_cluster(directory: Path | None, **options: Any) -> Iterator[LocalCluster]:
     """Run a `LocalCluster` in a temporary directory. `options` are passed to `LocalCluster.create`."""
-    with scratch(directory) as folder, LocalCluster.create(folder, **about) as cluster:
+    with scratch_directory(directory) as work_dir, LocalCluster.create(work_dir, **options) as cluster:
         cluster.start()
         cluster.wait_ready()
         yield cluster
 
 
-def leader_at(cluster: LocalCluster) -> tuple[str, int]:
+def get_leader_address(cluster: LocalCluster) -> tuple[str, int]:
     """Return the host and port of the leader."""
     address = cluster.config.node(cluster.leader()).address
     return address.host, address.port
 
 
-def deposit(cluster: LocalCluster, connections: int, outstanding: int, seconds: float) -> Sample:
+def run_deposits(cluster: LocalCluster, connections: int, outstanding: int, seconds: float) -> Sample:
     """Send unbatched deposits to the leader of a plaintext bank cluster."""
-    where, name = leader_at(cluster), cluster.config.shared.cluster
-    return run_load(lambda: bank_session(where, 30.0, name, 0), connections, outstanding, seconds)
+    address, name = get_leader_address(cluster), cluster.config.shared.cluster
+    return run_load(lambda: open_bank_session(address, 30.0, name, 0), connections, outstanding, seconds)

@@ -15,24 +15,35 @@ from typing import ClassVar, NamedTuple
 
 import numpy as np
 
-from benchmarks.compiled import Bytes, ragged, table
-from benchmarks.load_loop import CLOSED, DONE, NO, OVERTAKEN, OWED_MAX, SILENT, STRAY, Lines, Wire, exchange
+from benchmarks.compiled import ByteArray, pack_ragged, pack_rows
+from benchmarks.load_loop import (
+    CLOSED,
+    CONTROL_BYTES_MAX,
+    DONE,
+    OVERTAKEN,
+    REJECTED,
+    TIMED_OUT,
+    UNEXPECTED_REPLY,
+    Codec,
+    ConnectionTable,
+    run_closed_loop,
+)
 from benchmarks.sample import Sample
 from benchmarks.tls import EncryptedSocket
 
 REQUEST_TIMEOUT_S = 30.0
-CONNECT_AT_ONCE = 32
+CONNECT_BATCH_SIZE = 32
 """Number of concurrent handshakes. It must stay below the smallest listen backlog (50, in ZooKeeper)."""
 
-FAREWELL_S = 1.0
+CLOSE_TIMEOUT_S = 1.0
 
-KEYS = 1001
+KEY_COUNT = 1001
 """Number of accounts or keys that the requests cycle through."""
 
-BATCH = 8190
+BATCH_SIZE = 8190
 """Number of transactions per request in batched workloads."""
 
-ANSWERS_PER_S_MAX = 1_000_000
+REPLIES_PER_S_MAX = 1_000_000
 """Upper bound on throughput, used to size the latency buffer. Untouched pages of the buffer use no memory."""
 
 
@@ -49,16 +60,16 @@ class Load(NamedTuple):
     """Number of reads in every ten requests: 0, 9 or 10."""
 
     def __str__(self) -> str:
-        words = {0: "", 9: " mixed", 10: " reads"}[self.reads]
+        suffix = {0: "", 9: " mixed", 10: " reads"}[self.reads]
         batches = f" batches of {self.batch}" if self.batch > 1 else ""
-        return f"{self.connections} × {self.outstanding}{batches}{words}"
+        return f"{self.connections} × {self.outstanding}{batches}{suffix}"
 
-    def mix(self, writes: Sequence[bytes], reads: Sequence[bytes]) -> Bytes:
+    def mix(self, writes: Sequence[bytes], reads: Sequence[bytes]) -> ByteArray:
         """Build the request bodies, choosing the read or the write for each key according to the read ratio."""
-        return ragged(
+        return pack_ragged(
             [
-                read if place % 10 < self.reads else write
-                for place, (write, read) in enumerate(zip(writes, reads, strict=True))
+                read if index % 10 < self.reads else write
+                for index, (write, read) in enumerate(zip(writes, reads, strict=True))
             ]
         )
 
@@ -67,7 +78,7 @@ class LoadError(Exception):
     """A request failed or timed out."""
 
 
-class Moved(LoadError):
+class RedirectError(LoadError):
     """The node redirected the client to the leader."""
 
     def __init__(self, address: tuple[str, int]) -> None:
@@ -78,13 +89,18 @@ class Moved(LoadError):
 class Session(ABC):
     """A client connection. Subclasses start the handshake on construction, and `finish_handshake` completes it."""
 
-    wire: ClassVar[Wire]
+    codec: ClassVar[Codec]
     """The functions that encode requests and parse replies."""
-    answers_bytes_max: ClassVar[int] = 65536
+    receive_buffer_bytes: ClassVar[int] = 65536
     """Size of the receive buffer, which must exceed the largest reply."""
 
     def __init__(
-        self, address: tuple[str, int], timeout_s: float, bodies: Bytes, turn: int, certificate: Path | None = None
+        self,
+        address: tuple[str, int],
+        timeout_s: float,
+        bodies: ByteArray,
+        first_body: int,
+        certificate: Path | None = None,
     ) -> None:
         """Connect to a node.
 
@@ -103,18 +119,18 @@ class Session(ABC):
         if certificate is not None:
             self.socket = EncryptedSocket(self.socket, certificate)
         self.bodies = bodies
-        self.turn = turn
-        self.head = b""
+        self.first_body = first_body
+        self.header = b""
         """Fixed-length request prefix, set during the handshake."""
         self.sent = 0
         """Number of requests sent."""
-        self.rest = b""
+        self.unparsed = b""
         """Received bytes that have not been parsed yet."""
-        self.owed = b""
+        self.control = b""
         """Control frames, such as acknowledgments, to send with the next request."""
 
     @abstractmethod
-    def greet(self) -> None:
+    def finish_handshake(self) -> None:
         """Block until the node has accepted the handshake.
 
         Raises:
@@ -123,18 +139,18 @@ class Session(ABC):
         """
 
     @abstractmethod
-    def refusal(self, data: bytes) -> LoadError:
+    def decode_error(self, data: bytes) -> LoadError:
         """Convert the error message at the start of `data` to an exception."""
 
-    def ask(self, patience_s: float) -> None:
+    def round_trip(self, timeout_s: float) -> None:
         """Send one request and wait for the reply.
 
         Raises:
             LoadError: The request failed or timed out.
         """
-        run([self], 1, 0.0, patience_s)
+        run([self], 1, 0.0, timeout_s)
 
-    def farewell(self) -> bytes:
+    def encode_close(self) -> bytes:
         """Return the message to send before disconnecting, or empty bytes if the protocol has none."""
         return b""
 
@@ -167,25 +183,25 @@ def connect(dial: Dial, count: int) -> list[Session]:
     """
     sessions: list[Session] = []
     while len(sessions) < count:
-        fresh = [dial() for _ in range(min(CONNECT_AT_ONCE, count - len(sessions)))]
-        for session in fresh:
-            session.greet()
-        sessions += fresh
+        batch = [dial() for _ in range(min(CONNECT_BATCH_SIZE, count - len(sessions)))]
+        for session in batch:
+            session.finish_handshake()
+        sessions += batch
     return sessions
 
 
 def disconnect(sessions: Sequence[Session]) -> None:
     """Close the sessions, gracefully if the protocol has a close message."""
-    speaking = []
+    closing = []
     for session in sessions:
-        words = session.farewell()
+        message = session.encode_close()
         # If this fails, the node still notices the closed connection.
         with contextlib.suppress(OSError):
-            session.socket.settimeout(FAREWELL_S)
-            session.socket.sendall(words)
-            if words:
-                speaking.append(session)
-    for session in speaking:
+            session.socket.settimeout(CLOSE_TIMEOUT_S)
+            session.socket.sendall(message)
+            if message:
+                closing.append(session)
+    for session in closing:
         with contextlib.suppress(OSError):
             while session.socket.recv(65536):
                 pass
@@ -198,8 +214,8 @@ def run_load(
     connections: int,
     outstanding: int,
     seconds: float,
-    at_start: Callable[[], None] | None = None,
-    at_end: Callable[[], None] | None = None,
+    on_start: Callable[[], None] | None = None,
+    on_end: Callable[[], None] | None = None,
 ) -> Sample:
     """Apply load to one node, and wait for all replies.
 
@@ -217,62 +233,62 @@ def run_load(
     """
     sessions = connect(dial, connections)
     try:
-        if at_start is not None:
-            at_start()
+        if on_start is not None:
+            on_start()
         sample = run(sessions, outstanding, seconds, REQUEST_TIMEOUT_S)
-        if at_end is not None:
-            at_end()
+        if on_end is not None:
+            on_end()
     finally:
         disconnect(sessions)
     return sample
 
 
-def run(sessions: Sequence[Session], outstanding: int, seconds: float, patience_s: float) -> Sample:
+def run(sessions: Sequence[Session], outstanding: int, seconds: float, timeout_s: float) -> Sample:
     """Run the closed loop on established sessions of one type, and wait for all replies.
 
     Raises:
         LoadError: A request failed, or no reply arrived for `timeout_s`.
     """
-    count, one = len(sessions), sessions[0]
-    lines = Lines(
+    count, prototype = len(sessions), sessions[0]
+    connections = ConnectionTable(
         sockets=np.array([session.socket.fileno() for session in sessions], np.int32),
         tls=np.array([getattr(session.socket, "tls", 0) for session in sessions], np.int64),
-        heads=table([session.head for session in sessions]),
-        turns=np.array([session.turn for session in sessions], np.int64),
+        headers=pack_rows([session.header for session in sessions]),
+        first_bodies=np.array([session.first_body for session in sessions], np.int64),
         sent=np.array([session.sent for session in sessions], np.int64),
-        inboxes=np.zeros((count, one.answers_bytes_max), np.uint8),
-        held=np.zeros(count, np.int64),
-        owed=np.zeros((count, OWED_MAX), np.uint8),
-        owing=np.zeros(count, np.int64),
+        inboxes=np.zeros((count, prototype.receive_buffer_bytes), np.uint8),
+        buffered=np.zeros(count, np.int64),
+        control=np.zeros((count, CONTROL_BYTES_MAX), np.uint8),
+        control_len=np.zeros(count, np.int64),
     )
-    for place, session in enumerate(sessions):
-        lines.held[place], lines.owing[place] = len(session.rest), len(session.owed)
-        lines.inboxes[place, : len(session.rest)] = np.frombuffer(session.rest, np.uint8)
-        lines.owed[place, : len(session.owed)] = np.frombuffer(session.owed, np.uint8)
-    line_of = np.zeros(int(lines.sockets.max()) + 1, np.int64)
-    line_of[lines.sockets] = np.arange(count)
-    rtts = np.empty(count * outstanding + int(seconds * ANSWERS_PER_S_MAX))
+    for index, session in enumerate(sessions):
+        connections.buffered[index], connections.control_len[index] = len(session.unparsed), len(session.control)
+        connections.inboxes[index, : len(session.unparsed)] = np.frombuffer(session.unparsed, np.uint8)
+        connections.control[index, : len(session.control)] = np.frombuffer(session.control, np.uint8)
+    row_by_fd = np.zeros(int(connections.sockets.max()) + 1, np.int64)
+    row_by_fd[connections.sockets] = np.arange(count)
+    rtts = np.empty(count * outstanding + int(seconds * REPLIES_PER_S_MAX))
     with select.epoll() as epoll:
         for session in sessions:
             epoll.register(session.socket.fileno(), select.EPOLLIN)
-        end, line, answered, took = exchange(
-            one.wire.write, one.wire.take, epoll.fileno(), lines, line_of, one.bodies, outstanding, seconds,
-            int(patience_s * 1e3), rtts,
+        status, row, completed, elapsed = run_closed_loop(
+            prototype.codec.write, prototype.codec.parse, epoll.fileno(), connections, row_by_fd, prototype.bodies, outstanding, seconds,
+            int(timeout_s * 1e3), rtts,
         )  # fmt: skip
-    still_open = -answered
-    for place, session in enumerate(sessions):
-        still_open += int(lines.sent[place]) - session.sent
-        session.sent = int(lines.sent[place])
-        session.rest = lines.inboxes[place, : lines.held[place]].tobytes()
-        session.owed = lines.owed[place, : lines.owing[place]].tobytes()
-    if end == NO:
-        raise sessions[line].refusal(sessions[line].rest)
-    if end != DONE:
+    in_flight = -completed
+    for index, session in enumerate(sessions):
+        in_flight += int(connections.sent[index]) - session.sent
+        session.sent = int(connections.sent[index])
+        session.unparsed = connections.inboxes[index, : connections.buffered[index]].tobytes()
+        session.control = connections.control[index, : connections.control_len[index]].tobytes()
+    if status == REJECTED:
+        raise sessions[row].decode_error(sessions[row].unparsed)
+    if status != DONE:
         problem = {
-            SILENT: f"no answer for {patience_s:g} s",
+            TIMED_OUT: f"no reply for {timeout_s:g} s",
             CLOSED: "the node closed a connection",
-            OVERTAKEN: "very many later requests were answered before one",
-            STRAY: "an answer to no request",
-        }[end]
-        raise LoadError(f"{problem}, {still_open} requests are open")
-    return Sample(answered, took, rtts[:answered].tolist())
+            OVERTAKEN: "a request was overtaken by too many later requests",
+            UNEXPECTED_REPLY: "received a reply to an unknown request",
+        }[status]
+        raise LoadError(f"{problem} (requests in flight: {in_flight})")
+    return Sample(completed, elapsed, rtts[:completed].tolist())

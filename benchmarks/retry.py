@@ -7,13 +7,13 @@ import click
 
 from benchmarks.load import LoadError
 
-TIMES_MAX = 5
+ATTEMPTS_MAX = 5
 """Maximum number of attempts per measurement."""
 
 T = TypeVar("T")
 
 
-def once_more_if_broken_off(measure: Callable[[], T]) -> T:
+def retry_on_load_error(measure: Callable[[], T]) -> T:
     """Call `measure` until it succeeds, reporting failures on stderr.
 
     Do not use this when the point of the measurement is to detect disruption.
@@ -24,9 +24,9 @@ def once_more_if_broken_off(measure: Callable[[], T]) -> T:
     Raises:
         LoadError: All `ATTEMPTS_MAX` attempts failed.
     """
-    for _ in range(TIMES_MAX - 1):
+    for _ in range(ATTEMPTS_MAX - 1):
         try:
             return measure()
         except LoadError as error:
-            click.echo(f"broken off, once more: {error}", err=True)
+            click.echo(f"measurement failed, retrying: {error}", err=True)
     return measure()

@@ -7,9 +7,9 @@ from typing import NamedTuple
 
 def percentile(values: Sequence[float], percent: float) -> float:
     """Return the nearest-rank percentile: the smallest value that at least `percent` of the values do not exceed."""
-    ranked = sorted(values)
-    rank = -(-len(ranked) * percent // 100)  # Ceiling division.
-    return ranked[max(int(rank) - 1, 0)]
+    ordered = sorted(values)
+    rank = -(-len(ordered) * percent // 100)  # Ceiling division.
+    return ordered[max(int(rank) - 1, 0)]
 
 
 class Sample(NamedTuple):
@@ -30,26 +30,26 @@ class Sample(NamedTuple):
         return percentile(self.rtts_s, percent) * 1e3
 
 
-class Figure(NamedTuple):
+class Summary(NamedTuple):
     """A median and its spread."""
 
     median: float
-    half: float
+    half_range: float
     """Half the difference between the maximum and the minimum."""
 
     def __str__(self) -> str:
-        if not self.half:
-            return number(self.median)
-        return f"{number(self.median)} ±{number(self.half, like=self.median)}"
+        if not self.half_range:
+            return format_number(self.median)
+        return f"{format_number(self.median)} ±{format_number(self.half_range, reference=self.median)}"
 
 
-def figure(values: Sequence[float]) -> Figure:
+def summarize(values: Sequence[float]) -> Summary:
     """Summarize repeated measurements as their median and half their range."""
-    return Figure(statistics.median(values), (max(values) - min(values)) / 2)
+    return Summary(statistics.median(values), (max(values) - min(values)) / 2)
 
 
-def number(value: float, like: float | None = None) -> str:
+def format_number(value: float, reference: float | None = None) -> str:
     """Format `value` with 0 to 2 decimals, depending on its magnitude or on that of `reference`."""
-    size = abs(value if like is None else like)
-    digits = 0 if size >= 100 else 1 if size >= 10 else 2
-    return f"{value:,.{digits}f}"
+    magnitude = abs(value if reference is None else reference)
+    decimals = 0 if magnitude >= 100 else 1 if magnitude >= 10 else 2
+    return f"{value:,.{decimals}f}"

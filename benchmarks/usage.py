@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
 
-_TICKS = os.sysconf("SC_CLK_TCK")
-_PAGE = os.sysconf("SC_PAGE_SIZE")
+_TICKS_PER_S = os.sysconf("SC_CLK_TCK")
+_PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 
 class Usage(NamedTuple):
@@ -21,7 +21,7 @@ class Usage(NamedTuple):
     """Resident memory. Shared pages are counted once per process."""
 
 
-def usage_of(pids: Iterable[int]) -> Usage:
+def read_usage(pids: Iterable[int]) -> Usage:
     """Return the combined usage of running processes.
 
     Raises:
@@ -29,23 +29,23 @@ def usage_of(pids: Iterable[int]) -> Usage:
     """
     cpu, written, rss = 0, 0, 0
     for pid in pids:
-        place = Path("/proc") / str(pid)
-        fields = (place / "stat").read_text(encoding="utf-8", errors="replace").rsplit(")", 1)[1].split()
+        proc_dir = Path("/proc") / str(pid)
+        fields = (proc_dir / "stat").read_text(encoding="utf-8", errors="replace").rsplit(")", 1)[1].split()
         cpu += int(fields[11]) + int(fields[12])
-        rss += int(fields[21]) * _PAGE
+        rss += int(fields[21]) * _PAGE_BYTES
         # Some containers deny access to this file.
         with contextlib.suppress(PermissionError):
-            lines = (place / "io").read_text(encoding="ascii").splitlines()
+            lines = (proc_dir / "io").read_text(encoding="ascii").splitlines()
             written += next(int(line.split()[1]) for line in lines if line.startswith("write_bytes:"))
-    return Usage(cpu / _TICKS, written, rss)
+    return Usage(cpu / _TICKS_PER_S, written, rss)
 
 
-def disk_bytes(directory: Path) -> int:
+def measure_disk_usage(directory: Path) -> int:
     """Return the disk usage of the files under `directory`, including preallocated blocks."""
     total = 0
-    for folder, _, names in os.walk(directory):
+    for parent, _, names in os.walk(directory):
         for name in names:
             # Log rotation and snapshots can delete files during the walk.
             with contextlib.suppress(FileNotFoundError):
-                total += os.lstat(os.path.join(folder, name)).st_blocks * 512
+                total += os.lstat(os.path.join(parent, name)).st_blocks * 512
     return total

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from grafana.panel_types import DATA_SOURCE, Panel
-from grafana.queries import CLIENT_STARTS, PHASE_STARTS, TAKE_OVERS
+from grafana.queries import CLIENT_STARTS, ELECTION_STARTS, PHASE_STARTS
 from grafana.sdk import JSONEncoder, build, model
 
 COLUMNS: Final = 24
@@ -20,7 +20,7 @@ FOLDER: Final = "Paxos"
 TAG: Final = "paxos"
 
 
-class Shelf(NamedTuple):
+class PanelRow(NamedTuple):
     """A row of (width, panel) pairs with a common height."""
 
     height: int
@@ -31,32 +31,32 @@ class Section(NamedTuple):
     """A titled, collapsible group of panel rows."""
 
     title: str
-    shelves: tuple[Shelf, ...]
-    is_open: bool = True
+    rows: tuple[PanelRow, ...]
+    is_expanded: bool = True
 
 
-def shelf(height: int, *panels: tuple[int, Panel]) -> Shelf:
+def panel_row(height: int, *panels: tuple[int, Panel]) -> PanelRow:
     """Create a row from (width, panel) pairs."""
-    return Shelf(height, panels)
+    return PanelRow(height, panels)
 
 
-def section(title: str, *shelves: Shelf) -> Section:
+def section(title: str, *rows: PanelRow) -> Section:
     """Create a section that is expanded by default."""
-    return Section(title, shelves)
+    return Section(title, rows)
 
 
-def more(title: str, *shelves: Shelf) -> Section:
+def collapsed_section(title: str, *rows: PanelRow) -> Section:
     """Create a section that is collapsed by default."""
-    return Section(title, shelves, is_open=False)
+    return Section(title, rows, is_expanded=False)
 
 
-class Page(msgspec.Struct, frozen=True, kw_only=True):
+class DashboardSpec(msgspec.Struct, frozen=True, kw_only=True):
     """The definition of one dashboard."""
 
     uid: str
     """The Grafana UID. Never change it, because links and bookmarks depend on it."""
     title: str
-    story: str
+    description: str
     sections: tuple[Section, ...]
     all_phases: bool = False
     """Whether to annotate every failover phase, rather than only the start of phase 1."""
@@ -69,68 +69,68 @@ class Page(msgspec.Struct, frozen=True, kw_only=True):
         return self.uid.removeprefix("paxos-")
 
 
-def dashboard(page: Page) -> model.Dashboard:
+def build_dashboard(spec: DashboardSpec) -> model.Dashboard:
     """Convert a definition to Grafana's dashboard model.
 
     Raises:
         ValueError: A row is not exactly `COLUMNS` wide.
     """
-    made = build.Dashboard(page.title).uid(page.uid).description(page.story).tags([TAG])
-    made.readonly().tooltip(model.DashboardCursorSync.CROSSHAIR).timezone("browser")
-    made.time("now-15m", "now").refresh("5s")
-    made.timepicker(build.TimePicker().refresh_intervals(["5s", "30s", "5m"]))
-    made.link(
+    builder = build.Dashboard(spec.title).uid(spec.uid).description(spec.description).tags([TAG])
+    builder.readonly().tooltip(model.DashboardCursorSync.CROSSHAIR).timezone("browser")
+    builder.time("now-15m", "now").refresh("5s")
+    builder.timepicker(build.TimePicker().refresh_intervals(["5s", "30s", "5m"]))
+    builder.link(
         build.DashboardLink("Paxos")
-        .type(model.DashboardLinkType.DASHBOARDS)
+        .type(model.DashboardLinkType.DASHBOARD_FILES)
         .tags([TAG])
         .include_vars(True)
         .keep_time(True)
     )
     for variable in _variables():
-        made.with_variable(variable)
-    made.annotation(_annotation(page.all_phases))
-    if page.client_phases:
-        made.annotation(_client_annotation())
-    result = made.build()
+        builder.with_variable(variable)
+    builder.annotation(_failover_annotation(spec.all_phases))
+    if spec.client_phases:
+        builder.annotation(_client_annotation())
+    result = builder.build()
     for link in result.links or ():
         # The SDK hides links in a menu by default. Keep the navigation links visible.
         link.placement = None  # type: ignore[assignment]
-    result.panels = _placed(page)
+    result.panels = _lay_out_panels(spec)
     return result
 
 
-def written(page: Page) -> str:
+def render_json(spec: DashboardSpec) -> str:
     """Render a dashboard as JSON with sorted keys, collapsing each field override to one line."""
-    text = json.dumps(dashboard(page), cls=JSONEncoder, sort_keys=True, indent=2, ensure_ascii=False) + "\n"
-    return re.sub(r'(?ms)^( +)\{\n +"matcher".*?^\1\}', lambda found: re.sub(r"\n +", " ", found[0]), text)
+    text = json.dumps(build_dashboard(spec), cls=JSONEncoder, sort_keys=True, indent=2, ensure_ascii=False) + "\n"
+    return re.sub(r'(?ms)^( +)\{\n +"matcher".*?^\1\}', lambda match: re.sub(r"\n +", " ", match[0]), text)
 
 
-def _placed(page: Page) -> list[Panel | model.RowPanel]:
-    placed: list[Panel | model.RowPanel] = []
-    y = number = 0
-    for section in page.sections:
-        number += 1
-        heading = model.RowPanel(title=section.title, id_val=number, grid_pos=model.GridPos(h=1, w=COLUMNS, x=0, y=y))
-        heading.collapsed = not section.is_open
-        placed.append(heading)
+def _lay_out_panels(spec: DashboardSpec) -> list[Panel | model.RowPanel]:
+    panels: list[Panel | model.RowPanel] = []
+    y = panel_id = 0
+    for section in spec.sections:
+        panel_id += 1
+        heading = model.RowPanel(title=section.title, id_val=panel_id, grid_pos=model.GridPos(h=1, w=COLUMNS, x=0, y=y))
+        heading.collapsed = not section.is_expanded
+        panels.append(heading)
         y += 1
-        below = y
-        for shelf in section.shelves:
-            if sum(width for width, _ in shelf.panels) != COLUMNS:
-                titles = [panel.title for _, panel in shelf.panels]
-                raise ValueError(f"{page.title}: the shelf of {titles} is not {COLUMNS} columns wide")
+        row_y = y
+        for row in section.rows:
+            if sum(width for width, _ in row.panels) != COLUMNS:
+                titles = [panel.title for _, panel in row.panels]
+                raise ValueError(f"{spec.title}: the row with {titles} is not {COLUMNS} columns wide")
             x = 0
-            for width, panel in shelf.panels:
-                number += 1
-                here = copy.copy(panel)  # A panel may appear on several dashboards.
-                here.id_val = number
-                here.grid_pos = model.GridPos(h=shelf.height, w=width, x=x, y=below)
-                (placed if section.is_open else heading.panels).append(here)
+            for width, panel in row.panels:
+                panel_id += 1
+                positioned = copy.copy(panel)  # A panel may appear on several dashboards.
+                positioned.id_val = panel_id
+                positioned.grid_pos = model.GridPos(h=row.height, w=width, x=x, y=row_y)
+                (panels if section.is_expanded else heading.panels).append(positioned)
                 x += width
-            below += shelf.height
-        if section.is_open:
-            y = below
-    return placed
+            row_y += row.height
+        if section.is_expanded:
+            y = row_y
+    return panels
 
 
 def _variables() -> list[build.QueryVariable]:
@@ -145,17 +145,17 @@ def _variables() -> list[build.QueryVariable]:
     ]
 
 
-def _annotation(all_phases: bool) -> build.AnnotationQuery:
+def _failover_annotation(all_phases: bool) -> build.AnnotationQuery:
     """Build annotations at the timestamps that nodes report, independent of scrape times."""
-    mark = build.AnnotationQuery().name("Failover phases" if all_phases else "Changes of leader")
-    mark.datasource(DATA_SOURCE).enable(True).icon_color("#8f6fc266").use_value_for_time(True).step("1s")
-    mark.expr(PHASE_STARTS if all_phases else TAKE_OVERS).tag_keys("phase")
+    annotation = build.AnnotationQuery().name("Failover phases" if all_phases else "Leader changes")
+    annotation.datasource(DATA_SOURCE).enable(True).icon_color("#8f6fc266").use_value_for_time(True).step("1s")
+    annotation.expr(PHASE_STARTS if all_phases else ELECTION_STARTS).tag_keys("phase")
     if all_phases:
-        return mark.title_format("{{phase}}").text_format("Node {{node}} begins this phase.")
-    return mark.title_format("Node {{node}} takes over").text_format("It begins phase 1 of its round.")
+        return annotation.title_format("{{phase}}").text_format("Node {{node}} started this phase.")
+    return annotation.title_format("Node {{node}} started an election").text_format("Start of Paxos phase 1.")
 
 
 def _client_annotation() -> build.AnnotationQuery:
-    mark = build.AnnotationQuery().name("Phases of clients").datasource(DATA_SOURCE).enable(True)
-    mark.icon_color("#e69f0066").use_value_for_time(True).step("1s").expr(CLIENT_STARTS).tag_keys("phase")
-    return mark.title_format("{{phase}}").text_format("Clients of the bench at {{instance}} begin this phase.")
+    annotation = build.AnnotationQuery().name("Client failover phases").datasource(DATA_SOURCE).enable(True)
+    annotation.icon_color("#e69f0066").use_value_for_time(True).step("1s").expr(CLIENT_STARTS).tag_keys("phase")
+    return annotation.title_format("{{phase}}").text_format("Benchmark clients at {{instance}} started this phase.")

@@ -9,15 +9,15 @@ from paxos_twisted.common.limits import DISK_RESERVE_BYTES
 from paxos_twisted.consensus.settings import Settings
 from paxos_twisted.observability.buckets import COMMIT_BOUNDS
 from paxos_twisted.observability.metrics import FSYNC_BOUNDS, LAG_BOUNDS
-from paxos_twisted.security.identity import WARN_S
+from paxos_twisted.security.identity import EXPIRY_WARNING_S
 
 JOB: Final = "paxosnode"
 """The scrape job of the nodes."""
 
-MACHINES: Final = "machine"
+HOST_JOB: Final = "machine"
 """The optional node-exporter scrape job."""
 
-EVALUATION_S: Final = 1
+EVALUATION_INTERVAL_S: Final = 1
 """The scrape and rule evaluation interval. It is short because a failover takes under a second."""
 
 SCRAPE_TIMEOUT_S: Final = 0.9
@@ -29,7 +29,7 @@ LATENCY_S: Final = 0.1
 FSYNC_S: Final = 0.1
 """The p99 group commit latency threshold, one tenth of the default `disk_slow` timeout."""
 
-REACTOR_S: Final = 0.1
+REACTOR_LAG_S: Final = 0.1
 """The p99 reactor lag threshold, equal to the default heartbeat interval."""
 
 LAG_SLOTS: Final = 50_000
@@ -38,18 +38,18 @@ LAG_SLOTS: Final = 50_000
 Scrapes are staggered by up to a second, so at 10,000 commands per second the apparent lag is a fifth of this.
 """
 
-LEADER_CHANGES_SPARE: Final = 1
+LEADER_CHANGES_MARGIN: Final = 1
 """Leader changes allowed in ten minutes, beyond the one per node that a rolling restart may cause."""
 
 DISK_FREE_BYTES: Final = 16 * DISK_RESERVE_BYTES
 """The free space threshold (1 GiB). Near `DISK_RESERVE_BYTES`, nodes accept only reads and deletes."""
 
-CERTIFICATE_S: Final = WARN_S
+CERTIFICATE_WARNING_S: Final = EXPIRY_WARNING_S
 """Alert a month before expiry, when the programs also start to warn."""
 BACKUP_AGE_S: Final = 2 * 86_400
 """The maximum age of the latest backup. ansible/backup.yml schedules one per day."""
 
-TRIAL_AGE_S: Final = 8 * 86_400
+VERIFICATION_AGE_S: Final = 8 * 86_400
 """The maximum age of the last successful test restore, which runs weekly."""
 
 CLOCK_SKEW_S: Final = 0.5
@@ -63,4 +63,4 @@ FAILOVER_POWER_CUT_S: Final = (Settings().delay_ms + 300) / 1000
 
 assert LATENCY_S in COMMIT_BOUNDS
 assert FSYNC_S in FSYNC_BOUNDS
-assert REACTOR_S in LAG_BOUNDS
+assert REACTOR_LAG_S in LAG_BOUNDS

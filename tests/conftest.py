@@ -25,13 +25,13 @@ settings.load_profile("ci" if os.environ.get("CI") else "local")
 # Background jobs start with SIGINT ignored. Child processes would inherit that, breaking the Ctrl-C tests.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
-MARK = "PAXOS_TEST_RUN"
+RUN_ID_VARIABLE = "PAXOS_TEST_RUN"
 """The environment variable that identifies this run's descendants, even after they detach."""
 
-ENDING_S = 30.0
+EXIT_GRACE_S = 30.0
 """Time allowed for browser helpers and orphaned nodes to exit after their parent."""
 
-os.environ[MARK] = uuid.uuid4().hex
+os.environ[RUN_ID_VARIABLE] = uuid.uuid4().hex
 
 # Give each xdist worker its own range of default ports.
 os.environ["PAXOS_BASE_PORT"] = str(7900 + 200 * int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")))
@@ -99,12 +99,13 @@ def pytest_collection_finish() -> None:
     gc.freeze()
 
 
-def descendants() -> dict[int, str]:
+def find_descendants() -> dict[int, str]:
     """Return the command line of each live descendant process, by PID."""
     return {
         process.pid: " ".join(process.info["cmdline"] or ())
         for process in psutil.process_iter(["environ", "cmdline"])
-        if process.pid != os.getpid() and (process.info["environ"] or {}).get(MARK) == os.environ[MARK]
+        if process.pid != os.getpid()
+        and (process.info["environ"] or {}).get(RUN_ID_VARIABLE) == os.environ[RUN_ID_VARIABLE]
     }
 
 
@@ -115,16 +116,16 @@ def posix_only(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture(autouse=True, scope="module")
-def _no_process_is_left() -> Iterator[None]:
+def _check_process_leaks() -> Iterator[None]:
     """Kill processes leaked by a test module, and fail its last test."""
-    before = descendants()
+    before = find_descendants()
     yield
-    deadline = time.monotonic() + ENDING_S
-    while left := {pid: command for pid, command in descendants().items() if pid not in before}:
+    deadline = time.monotonic() + EXIT_GRACE_S
+    while leaked := {pid: command for pid, command in find_descendants().items() if pid not in before}:
         if time.monotonic() > deadline:
             break
         time.sleep(0.05)
-    for pid in left:
+    for pid in leaked:
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
-    assert not left, f"processes were left behind: {left}"
+    assert not leaked, f"leaked processes: {leaked}"

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from virtual.plan import LabError, Machine
 
-BURIAL_S = 10.0
+REMOVE_TIMEOUT_S = 10.0
 """Maximum wait for killed processes to leave a cgroup. It usually takes milliseconds."""
 
 
@@ -28,29 +28,29 @@ def remove(machine: Machine) -> None:
     Raises:
         LabError: A cgroup is still in use after the timeout.
     """
-    deadline = time.monotonic() + BURIAL_S
-    while groups := existing(machine):
+    deadline = time.monotonic() + REMOVE_TIMEOUT_S
+    while groups := list_groups(machine):
         try:
             for group in groups:
-                for folder, _, _ in os.walk(group, topdown=False):
-                    os.rmdir(folder)
+                for directory, _, _ in os.walk(group, topdown=False):
+                    os.rmdir(directory)
         except OSError as error:
             if time.monotonic() > deadline:
                 raise LabError(f"{error.filename} is still in use") from error
             time.sleep(0.02)
 
 
-def existing(machine: Machine) -> list[Path]:
+def list_groups(machine: Machine) -> list[Path]:
     """Return the machine's existing cgroups."""
     return [group for hierarchy in _hierarchies() if (group := hierarchy / machine.unit).is_dir()]
 
 
 def _hierarchies() -> list[Path]:
     """Return the mount points of the cgroup v2 hierarchy and the v1 `name=systemd` hierarchy."""
-    found = []
+    mount_points = []
     for line in Path("/proc/self/mountinfo").read_text().splitlines():
-        fields, _, kind = line.partition(" - ")
-        name, _, options = kind.split(" ", 2)
+        fields, _, filesystem = line.partition(" - ")
+        name, _, options = filesystem.split(" ", 2)
         if name == "cgroup2" or (name == "cgroup" and "name=systemd" in options.split()[-1].split(",")):
-            found.append(Path(fields.split()[4]))
-    return found
+            mount_points.append(Path(fields.split()[4]))
+    return mount_points

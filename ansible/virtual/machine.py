@@ -18,18 +18,18 @@ from contextlib import suppress
 from pathlib import Path
 
 from virtual import cgroups, network
-from virtual.host import find, has_systemd, remove_tree, run
-from virtual.plan import CACHE, LOGIN, LabError, Machine
+from virtual.host import find_command, has_systemd, remove_tree, run
+from virtual.plan import CACHE_DIR, LOGIN_USER, LabError, Machine
 
-BOOT_S = 90.0
+BOOT_TIMEOUT_S = 90.0
 """Maximum wait for SSH. Booting takes 5 to 10 s on an idle host."""
 
 REBOOT_CODE = 133
 """The exit status with which systemd-nspawn reports a reboot request."""
 
-NSPAWN = Path("/run/systemd/nspawn")
+NSPAWN_RUN_DIR = Path("/run/systemd/nspawn")
 
-DEBS = "var/cache/apt/archives"
+APT_ARCHIVES = "var/cache/apt/archives"
 
 
 def make_disks(machine: Machine, image: Path, data_mb: int, public_key: str) -> None:
@@ -38,21 +38,21 @@ def make_disks(machine: Machine, image: Path, data_mb: int, public_key: str) -> 
     Raises:
         LabError: A command failed.
     """
-    machine.folder.mkdir(parents=True, exist_ok=True)
+    machine.state_dir.mkdir(parents=True, exist_ok=True)
     if not machine.data_image.exists():
-        unfinished = machine.folder / "data.new"
-        run("truncate", "--size", f"{data_mb}M", unfinished)
-        run("mkfs.ext4", "-q", "-m", "0", "-L", "data", unfinished)
-        unfinished.rename(machine.data_image)
+        temp_path = machine.state_dir / "data.new"
+        run("truncate", "--size", f"{data_mb}M", temp_path)
+        run("mkfs.ext4", "-q", "-m", "0", "-L", "data", temp_path)
+        temp_path.rename(machine.data_image)
     mount_disks(machine, image)
-    _personalise(machine, public_key)
+    _configure_identity(machine, public_key)
 
 
 def mount_disks(machine: Machine, image: Path) -> None:
     """Mount the root and data file systems unless they are already mounted."""
-    upper, work = machine.folder / "upper", machine.folder / "work"
-    for folder in (upper, work, machine.root, machine.data):
-        folder.mkdir(exist_ok=True)
+    upper, work = machine.state_dir / "upper", machine.state_dir / "work"
+    for directory in (upper, work, machine.root, machine.data):
+        directory.mkdir(exist_ok=True)
     if not machine.root.is_mount() and not any(machine.root.iterdir()):
         layers = f"lowerdir={image},upperdir={upper},workdir={work}"
         try:
@@ -63,54 +63,54 @@ def mount_disks(machine: Machine, image: Path) -> None:
         run("mount", "-o", "loop", machine.data_image, machine.data)
 
 
-def is_on(machine: Machine) -> bool:
+def is_running(machine: Machine) -> bool:
     """Return whether the machine has a supervisor or any other process."""
-    return keeper_pid(machine) is not None or bool(_processes_in(machine))
+    return supervisor_pid(machine) is not None or bool(_list_pids(machine))
 
 
-def keeper_pid(machine: Machine) -> int | None:
+def supervisor_pid(machine: Machine) -> int | None:
     """Return the PID of the machine's supervisor, or None if it has exited or its PID was reused."""
     try:
         pid = int(machine.pid_file.read_text())
         command = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
     except (OSError, ValueError):
         return None
-    return pid if b"keep" in command and str(machine.root).encode() in command else None
+    return pid if b"supervise" in command and str(machine.root).encode() in command else None
 
 
 def boot(machine: Machine) -> None:
     """Start the machine without waiting for it to boot; see `wait_for_ssh`."""
-    if is_on(machine):
+    if is_running(machine):
         return
     if not machine.root.is_mount() and not (machine.root / "etc").is_dir():
-        raise LabError(f"{machine.name} has no disks; type: paxoslab up")
-    machine.lab.run.mkdir(parents=True, exist_ok=True)
+        raise LabError(f"{machine.name} has no disks; run: paxoslab up")
+    machine.lab.run_dir.mkdir(parents=True, exist_ok=True)
     for leftover in ("run", "tmp"):  # These directories do not survive power loss.
-        _empty(machine.root / leftover)
-    network.plug(machine)
+        _clear_directory(machine.root / leftover)
+    network.attach(machine)
     main = Path(__file__).resolve().parent.parent / "paxoslab"
-    with machine.console.open("ab") as console:
-        keeper = subprocess.Popen(
-            [sys.executable, str(main), "keep", machine.lab.subnet, machine.name, str(machine.root)],
+    with machine.console_log.open("ab") as console:
+        supervisor = subprocess.Popen(
+            [sys.executable, str(main), "supervise", machine.lab.subnet, machine.name, str(machine.root)],
             stdin=subprocess.DEVNULL,
             stdout=console,
             stderr=console,
             cwd="/",
             start_new_session=True,
         )
-    machine.pid_file.write_text(f"{keeper.pid}\n")
+    machine.pid_file.write_text(f"{supervisor.pid}\n")
     deadline = time.monotonic() + 5
-    while not is_on(machine) and keeper.poll() is None and time.monotonic() < deadline:
+    while not is_running(machine) and supervisor.poll() is None and time.monotonic() < deadline:
         time.sleep(0.01)  # A new process briefly has an empty command line.
 
 
-def keep(machine: Machine) -> int:
+def supervise(machine: Machine) -> int:
     """Run the machine until it powers off, restarting it on reboot."""
     if not has_systemd():
         cgroups.enter(machine)
     while True:
-        code = subprocess.run(_nspawn(machine), check=False).returncode
-        print(f"paxoslab: {machine.name} ended with {code}", flush=True)
+        code = subprocess.run(_nspawn_command(machine), check=False).returncode
+        print(f"paxoslab: {machine.name} exited with status {code}", flush=True)
         if code != REBOOT_CODE:
             return 0
 
@@ -121,39 +121,39 @@ def power_cut(machine: Machine) -> None:
     Raises:
         LabError: A process survived SIGKILL.
     """
-    network.unplug(machine)  # Disconnect first, or the kernel would send FIN or RST for each socket.
-    keeper = keeper_pid(machine)
+    network.detach(machine)  # Disconnect first, or the kernel would send FIN or RST for each socket.
+    supervisor = supervisor_pid(machine)
     # Kill the supervisor first, so that it cannot restart the machine.
-    doomed = [] if keeper is None else [keeper]
-    doomed += _nspawns(machine)
-    for pid in [*doomed, *_processes_in(machine)]:
+    pids = [] if supervisor is None else [supervisor]
+    pids += _find_nspawn_pids(machine)
+    for pid in [*pids, *_list_pids(machine)]:
         _kill(pid)
     deadline = time.monotonic() + 10
-    while _processes_in(machine):
+    while _list_pids(machine):
         if time.monotonic() > deadline:
-            raise LabError(f"{machine.name} has processes that survive SIGKILL: {_processes_in(machine)}")
+            raise LabError(f"{machine.name} has processes that survive SIGKILL: {_list_pids(machine)}")
         time.sleep(0.02)
-    network.forget(machine)
+    network.delete_namespace(machine)
     machine.pid_file.unlink(missing_ok=True)
 
 
-def discard(machine: Machine) -> None:
+def destroy(machine: Machine) -> None:
     """Power off the machine and delete its disks, caching the Debian packages that it downloaded."""
     power_cut(machine)
-    _collect_packages(machine)
+    _save_package_cache(machine)
     if machine.root.is_dir():
         status = machine.root.stat()
-        (NSPAWN / "locks" / f"inode-{status.st_dev}:{status.st_ino}").unlink(missing_ok=True)
-    remove_tree(machine.folder)
-    for path in (machine.console, machine.pid_file):
+        (NSPAWN_RUN_DIR / "locks" / f"inode-{status.st_dev}:{status.st_ino}").unlink(missing_ok=True)
+    remove_tree(machine.state_dir)
+    for path in (machine.console_log, machine.pid_file):
         path.unlink(missing_ok=True)
     for name in ("propagate", "unix-export"):
-        shutil.rmtree(NSPAWN / name / machine.unit, ignore_errors=True)
+        shutil.rmtree(NSPAWN_RUN_DIR / name / machine.unit, ignore_errors=True)
     if not has_systemd():
         cgroups.remove(machine)
 
 
-def wait_for_ssh(machine: Machine, timeout_s: float = BOOT_S) -> None:
+def wait_for_ssh(machine: Machine, timeout_s: float = BOOT_TIMEOUT_S) -> None:
     """Wait for the machine's SSH banner.
 
     Raises:
@@ -161,8 +161,8 @@ def wait_for_ssh(machine: Machine, timeout_s: float = BOOT_S) -> None:
     """
     deadline = time.monotonic() + timeout_s
     while time.monotonic() < deadline:
-        if not is_on(machine):
-            raise LabError(f"{machine.name} did not boot; {machine.console} says why")
+        if not is_running(machine):
+            raise LabError(f"{machine.name} did not boot; see {machine.console_log}")
         try:
             with socket.create_connection((machine.address, 22), timeout=1) as connection:
                 connection.settimeout(1)
@@ -172,20 +172,20 @@ def wait_for_ssh(machine: Machine, timeout_s: float = BOOT_S) -> None:
             pass
         time.sleep(0.1)
     raise LabError(
-        f"{machine.name} has not answered ssh at {machine.address} for {timeout_s:g} s; see {machine.console}"
+        f"{machine.name}: SSH to {machine.address} timed out after {timeout_s:g} s; see {machine.console_log}"
     )
 
 
-def ssh_command(machine: Machine, *words: str) -> list[str]:
+def ssh_command(machine: Machine, *args: str) -> list[str]:
     """Return the SSH command line that logs in to the machine and runs `args`."""
     lab = machine.lab
     options = ["-o", f"UserKnownHostsFile={lab.known_hosts}", "-o", "StrictHostKeyChecking=yes", "-o", "BatchMode=yes"]
-    return ["ssh", "-i", str(lab.key), *options, f"{LOGIN}@{machine.address}", *words]
+    return ["ssh", "-i", str(lab.key), *options, f"{LOGIN_USER}@{machine.address}", *args]
 
 
-def _nspawn(machine: Machine) -> list[str]:
+def _nspawn_command(machine: Machine) -> list[str]:
     command = [
-        find("systemd-nspawn") or "systemd-nspawn",
+        find_command("systemd-nspawn") or "systemd-nspawn",
         "--quiet",
         "--register=no",
         "--keep-unit",
@@ -207,10 +207,10 @@ def _nspawn(machine: Machine) -> list[str]:
     return command
 
 
-def _personalise(machine: Machine, public_key: str) -> None:
+def _configure_identity(machine: Machine, public_key: str) -> None:
     root = machine.root
     (root / "etc/hostname").write_text(f"{machine.name}\n")
-    names = "".join(f"{one.address} {one.name}\n" for one in machine.lab.machines)
+    names = "".join(f"{peer.address} {peer.name}\n" for peer in machine.lab.machines)
     (root / "etc/hosts").write_text(f"127.0.0.1 localhost\n::1 localhost\n{names}")
     machine_id = root / "etc/machine-id"
     if not machine_id.exists() or not machine_id.read_text().strip():
@@ -219,21 +219,21 @@ def _personalise(machine: Machine, public_key: str) -> None:
     host_key = root / "etc/ssh/ssh_host_ed25519_key"
     if not host_key.exists():
         run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", f"root@{machine.name}", "-f", host_key)
-    folder = root / "home" / LOGIN / ".ssh"
-    folder.mkdir(mode=0o700, exist_ok=True)
-    (folder / "authorized_keys").write_text(public_key)
-    for path in (folder, folder / "authorized_keys"):
-        home = (root / "home" / LOGIN).stat()
+    directory = root / "home" / LOGIN_USER / ".ssh"
+    directory.mkdir(mode=0o700, exist_ok=True)
+    (directory / "authorized_keys").write_text(public_key)
+    for path in (directory, directory / "authorized_keys"):
+        home = (root / "home" / LOGIN_USER).stat()
         os.chown(path, home.st_uid, home.st_gid)
-    _offer_packages(machine)
+    _seed_package_cache(machine)
 
 
 def _write_resolver(root: Path) -> None:
     """Copy the host's resolv.conf, replacing an unreachable loopback stub with its upstream servers."""
-    behind = Path("/run/systemd/resolve/resolv.conf")
+    upstream = Path("/run/systemd/resolve/resolv.conf")
     text = Path("/etc/resolv.conf").read_text() if Path("/etc/resolv.conf").exists() else ""
-    if "nameserver 127." in text and behind.exists():
-        text = behind.read_text()
+    if "nameserver 127." in text and upstream.exists():
+        text = upstream.read_text()
     target = root / "etc/resolv.conf"
     target.unlink(missing_ok=True)
     target.write_text(text)
@@ -241,45 +241,45 @@ def _write_resolver(root: Path) -> None:
 
 def host_key_line(machine: Machine) -> str:
     """Return the machine's known_hosts entry."""
-    kind, key, *_ = (machine.root / "etc/ssh/ssh_host_ed25519_key.pub").read_text().split()
-    return f"{machine.address} {kind} {key}\n"
+    key_type, key, *_ = (machine.root / "etc/ssh/ssh_host_ed25519_key.pub").read_text().split()
+    return f"{machine.address} {key_type} {key}\n"
 
 
-def _offer_packages(machine: Machine) -> None:
+def _seed_package_cache(machine: Machine) -> None:
     """Copy cached packages into the machine. apt verifies them as it does its own downloads."""
-    archives = machine.root / DEBS
-    for package in (CACHE / "packages").glob("*.deb"):
+    archives = machine.root / APT_ARCHIVES
+    for package in (CACHE_DIR / "packages").glob("*.deb"):
         if not (archives / package.name).exists():
             shutil.copy2(package, archives / package.name)
 
 
-def _collect_packages(machine: Machine) -> None:
-    folder = CACHE / "packages"
-    folder.mkdir(parents=True, exist_ok=True)
-    for package in (machine.folder / "upper" / DEBS).glob("*.deb"):
-        if not (folder / package.name).exists():
-            shutil.copy2(package, folder / package.name)
+def _save_package_cache(machine: Machine) -> None:
+    directory = CACHE_DIR / "packages"
+    directory.mkdir(parents=True, exist_ok=True)
+    for package in (machine.state_dir / "upper" / APT_ARCHIVES).glob("*.deb"):
+        if not (directory / package.name).exists():
+            shutil.copy2(package, directory / package.name)
 
 
-def _empty(folder: Path) -> None:
-    for path in folder.iterdir() if folder.is_dir() else ():
+def _clear_directory(directory: Path) -> None:
+    for path in directory.iterdir() if directory.is_dir() else ():
         if path.is_dir() and not path.is_symlink():
             shutil.rmtree(path, ignore_errors=True)
         else:
             path.unlink(missing_ok=True)
 
 
-def _nspawns(machine: Machine) -> list[int]:
+def _find_nspawn_pids(machine: Machine) -> list[int]:
     """Return the PIDs of the machine's systemd-nspawn processes, even if the supervisor has died."""
-    found = []
+    pids = []
     for entry in Path("/proc").glob("[0-9]*"):
         try:
-            words = (entry / "cmdline").read_bytes().split(b"\0")
+            args = (entry / "cmdline").read_bytes().split(b"\0")
         except OSError:  # The process has exited.
             continue
-        if f"--machine={machine.unit}".encode() in words and words[0].endswith(b"systemd-nspawn"):
-            found.append(int(entry.name))
-    return found
+        if f"--machine={machine.unit}".encode() in args and args[0].endswith(b"systemd-nspawn"):
+            pids.append(int(entry.name))
+    return pids
 
 
 def _kill(pid: int) -> None:
@@ -287,7 +287,7 @@ def _kill(pid: int) -> None:
         os.kill(pid, signal.SIGKILL)
 
 
-def _processes_in(machine: Machine) -> list[int]:
+def _list_pids(machine: Machine) -> list[int]:
     """Return all PIDs in the machine's network namespace, including those orphaned by a killed nspawn."""
     text = run("ip", "netns", "pids", machine.netns, check=False)
     return [int(pid) for pid in text.split()]

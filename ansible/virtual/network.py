@@ -6,11 +6,11 @@ All addresses are private. Names are derived from the subnet, so cleanup needs n
 import json
 from pathlib import Path
 
-from virtual.host import find, run
-from virtual.plan import RUN, Lab, Machine
+from virtual.host import find_command, run
+from virtual.plan import RUN_DIR, Lab, Machine
 
 FORWARDING = Path("/proc/sys/net/ipv4/ip_forward")
-FORWARDING_BEFORE = RUN / "ip_forward.before"
+SAVED_FORWARDING = RUN_DIR / "ip_forward.before"
 """The host's original `ip_forward` value, restored when the last lab is removed."""
 
 
@@ -20,11 +20,11 @@ def make_network(lab: Lab) -> None:
     Raises:
         LabError: A command failed.
     """
-    if not _exists(lab.bridge):
-        run("ip", "link", "add", lab.bridge, "address", _hardware(lab.gateway), "type", "bridge")
+    if not _link_exists(lab.bridge):
+        run("ip", "link", "add", lab.bridge, "address", _mac_address(lab.gateway), "type", "bridge")
     run("ip", "address", "replace", f"{lab.gateway}/24", "dev", lab.bridge)
     run("ip", "link", "set", lab.bridge, "up")
-    _let_out(lab)
+    _enable_nat(lab)
     _add_iptables_rules(lab)
 
 
@@ -32,7 +32,7 @@ def remove_network(lab: Lab) -> None:
     """Remove any namespaces, interfaces and firewall rules that belong to the lab."""
     for netns in list_namespaces(lab):
         run("ip", "netns", "delete", netns, check=False)
-    for link in _links(lab):
+    for link in _list_links(lab):
         run("ip", "link", "delete", link, check=False)
     run("nft", "delete", "table", "ip", lab.table, check=False)
     _remove_iptables_rules(lab)
@@ -40,9 +40,9 @@ def remove_network(lab: Lab) -> None:
 
 def restore_forwarding() -> None:
     """Restore the host's original IP forwarding setting."""
-    if FORWARDING_BEFORE.exists():
-        FORWARDING.write_text(FORWARDING_BEFORE.read_text())
-        FORWARDING_BEFORE.unlink()
+    if SAVED_FORWARDING.exists():
+        FORWARDING.write_text(SAVED_FORWARDING.read_text())
+        SAVED_FORWARDING.unlink()
 
 
 def list_namespaces(lab: Lab) -> list[str]:
@@ -51,15 +51,17 @@ def list_namespaces(lab: Lab) -> list[str]:
     return [name for name in names if name.startswith(f"{lab.prefix}-")]
 
 
-def traces(lab: Lab) -> list[str]:
+def list_resources(lab: Lab) -> list[str]:
     """Describe the lab's existing network resources."""
-    found = [f"namespace {name}" for name in list_namespaces(lab)] + [f"interface {name}" for name in _links(lab)]
+    resources = [f"namespace {name}" for name in list_namespaces(lab)] + [
+        f"interface {name}" for name in _list_links(lab)
+    ]
     if lab.table in run("nft", "list", "tables", check=False).split():
-        found.append(f"nftables table {lab.table}")
-    return found
+        resources.append(f"nftables table {lab.table}")
+    return resources
 
 
-def plug(machine: Machine) -> None:
+def attach(machine: Machine) -> None:
     """Create the machine's namespace and connect its host0 interface to the bridge.
 
     Raises:
@@ -73,38 +75,38 @@ def plug(machine: Machine) -> None:
         "ip",
         "link",
         "add",
-        machine.cable,
+        machine.veth,
         "type",
         "veth",
         "peer",
         "name",
         "host0",
         "address",
-        _hardware(machine.address),
+        _mac_address(machine.address),
         "netns",
         netns,
     )
-    run("ip", "link", "set", machine.cable, "master", lab.bridge, "up")
-    inside = ("ip", "-netns", netns)
-    run(*inside, "link", "set", "lo", "up")
-    run(*inside, "address", "add", f"{machine.address}/24", "dev", "host0")
-    run(*inside, "link", "set", "host0", "up")
-    run(*inside, "route", "add", "default", "via", lab.gateway)
+    run("ip", "link", "set", machine.veth, "master", lab.bridge, "up")
+    ip_in_netns = ("ip", "-netns", netns)
+    run(*ip_in_netns, "link", "set", "lo", "up")
+    run(*ip_in_netns, "address", "add", f"{machine.address}/24", "dev", "host0")
+    run(*ip_in_netns, "link", "set", "host0", "up")
+    run(*ip_in_netns, "route", "add", "default", "via", lab.gateway)
 
 
-def unplug(machine: Machine) -> None:
+def detach(machine: Machine) -> None:
     """Delete the machine's veth pair, so that no further packets leave it."""
-    run("ip", "link", "delete", machine.cable, check=False)
+    run("ip", "link", "delete", machine.veth, check=False)
 
 
-def forget(machine: Machine) -> None:
+def delete_namespace(machine: Machine) -> None:
     """Delete the machine's namespace and its connection state. Its processes must have exited."""
     run("ip", "netns", "delete", machine.netns, check=False)
 
 
-def _let_out(lab: Lab) -> None:
-    if not FORWARDING_BEFORE.exists():
-        FORWARDING_BEFORE.write_text(FORWARDING.read_text())
+def _enable_nat(lab: Lab) -> None:
+    if not SAVED_FORWARDING.exists():
+        SAVED_FORWARDING.write_text(FORWARDING.read_text())
     FORWARDING.write_text("1\n")
     rules = f"""
         add table ip {lab.table}
@@ -121,7 +123,7 @@ def _let_out(lab: Lab) -> None:
             }}
         }}
     """
-    run("nft", "--file", "-", text=rules)
+    run("nft", "--file", "-", stdin=rules)
 
 
 def _iptables_rules(lab: Lab) -> list[list[str]]:
@@ -138,7 +140,7 @@ def _add_iptables_rules(lab: Lab) -> None:
     A packet must pass every table, so accepting it in the lab's own table is not enough. The rules are appended, so
     that the administrator's explicit rules take precedence.
     """
-    chain = run("iptables", "--wait", "-S", "FORWARD", check=False) if find("iptables") else ""
+    chain = run("iptables", "--wait", "-S", "FORWARD", check=False) if find_command("iptables") else ""
     if "-P FORWARD DROP" not in chain:
         return
     for rule in _iptables_rules(lab):
@@ -147,20 +149,20 @@ def _add_iptables_rules(lab: Lab) -> None:
 
 
 def _remove_iptables_rules(lab: Lab) -> None:
-    if find("iptables"):
+    if find_command("iptables"):
         for rule in _iptables_rules(lab):
             run("iptables", "--wait", "-D", "FORWARD", *rule, check=False)
 
 
-def _hardware(address: str) -> str:
+def _mac_address(address: str) -> str:
     """Derive a stable MAC address from an IP address, so that ARP caches stay valid across reboots."""
     return "02:70:" + ":".join(f"{int(octet):02x}" for octet in address.split("."))
 
 
-def _exists(link: str) -> bool:
+def _link_exists(link: str) -> bool:
     return link in {entry["ifname"] for entry in json.loads(run("ip", "-json", "link", "show"))}
 
 
-def _links(lab: Lab) -> list[str]:
+def _list_links(lab: Lab) -> list[str]:
     names = [entry["ifname"] for entry in json.loads(run("ip", "-json", "link", "show"))]
     return [name for name in names if name == lab.bridge or name.startswith(f"{lab.prefix}-")]

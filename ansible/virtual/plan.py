@@ -19,12 +19,12 @@ MONITOR = "monitor"
 MONITOR_HOST = 100
 GATEWAY_HOST = 254
 
-CACHE = Path("/var/cache/paxos-lab")
+CACHE_DIR = Path("/var/cache/paxos-lab")
 """The image cache. `down` keeps it, because a rebuild takes a minute and needs network access."""
-STATE = Path("/var/lib/paxos-lab")
-RUN = Path("/run/paxos-lab")
+STATE_DIR = Path("/var/lib/paxos-lab")
+RUN_DIR = Path("/run/paxos-lab")
 
-LOGIN = "lab"
+LOGIN_USER = "lab"
 """The account on every machine. It has passwordless sudo."""
 
 
@@ -46,39 +46,39 @@ class Machine:
         return f"{self.lab.prefix}-{self.name}"
 
     @property
-    def cable(self) -> str:
+    def veth(self) -> str:
         """The name of the host end of the veth pair. The kernel allows at most 15 characters."""
         return f"{self.lab.prefix}-{'m' if self.name == MONITOR else self.name.removeprefix('node')}"
 
     @property
-    def folder(self) -> Path:
+    def state_dir(self) -> Path:
         """The directory that holds the machine's disks and mount points."""
-        return self.lab.folder / self.name
+        return self.lab.state_dir / self.name
 
     @property
     def root(self) -> Path:
         """The mount point of the root file system."""
-        return self.folder / "root"
+        return self.state_dir / "root"
 
     @property
     def data_image(self) -> Path:
         """The image of the data disk, which is small enough for tests to fill."""
-        return self.folder / "data.ext4"
+        return self.state_dir / "data.ext4"
 
     @property
     def data(self) -> Path:
         """The mount point of the data disk on the host."""
-        return self.folder / "data"
+        return self.state_dir / "data"
 
     @property
     def pid_file(self) -> Path:
         """The PID file of the machine's supervisor."""
-        return self.lab.run / f"{self.name}.pid"
+        return self.lab.run_dir / f"{self.name}.pid"
 
     @property
-    def console(self) -> Path:
+    def console_log(self) -> Path:
         """The file that receives the machine's console output."""
-        return self.lab.run / f"{self.name}.console"
+        return self.lab.run_dir / f"{self.name}.console"
 
     @property
     def unit(self) -> str:
@@ -94,7 +94,7 @@ class Lab:
     nodes: int = 3
 
     @classmethod
-    def of(cls, subnet: str, nodes: int = 3) -> "Lab":
+    def from_subnet(cls, subnet: str, nodes: int = 3) -> "Lab":
         """Describe a lab in `subnet` without creating it.
 
         Raises:
@@ -103,7 +103,7 @@ class Lab:
         try:
             network = ipaddress.ip_network(subnet)
         except ValueError as error:
-            raise LabError(f"{subnet!r} is no subnet: {error}; write one like {DEFAULT_SUBNET}") from error
+            raise LabError(f"{subnet!r} is not a valid subnet: {error}; expected one like {DEFAULT_SUBNET}") from error
         if not isinstance(network, ipaddress.IPv4Network) or network.prefixlen != 24 or not network.is_private:
             raise LabError(f"{subnet!r} must be a /24 network of private addresses, like {DEFAULT_SUBNET}")
         if not 1 <= nodes <= NODES_MAX:
@@ -137,24 +137,24 @@ class Lab:
         return str(self.network[GATEWAY_HOST])
 
     @property
-    def folder(self) -> Path:
+    def state_dir(self) -> Path:
         """The directory for persistent state: disks and keys."""
-        return STATE / str(self.network.network_address)
+        return STATE_DIR / str(self.network.network_address)
 
     @property
-    def run(self) -> Path:
+    def run_dir(self) -> Path:
         """The directory for runtime state, which a host reboot clears."""
-        return RUN / str(self.network.network_address)
+        return RUN_DIR / str(self.network.network_address)
 
     @property
     def key(self) -> Path:
         """The SSH private key that all machines accept."""
-        return self.folder / "ssh" / "id_ed25519"
+        return self.state_dir / "ssh" / "id_ed25519"
 
     @property
     def known_hosts(self) -> Path:
         """The file with the machines' SSH host keys."""
-        return self.folder / "ssh" / "known_hosts"
+        return self.state_dir / "ssh" / "known_hosts"
 
     @cached_property
     def machines(self) -> tuple[Machine, ...]:
@@ -171,12 +171,14 @@ class Lab:
         for machine in self.machines:
             if machine.name == name:
                 return machine
-        raise LabError(f"there is no machine {name!r}; there are {', '.join(one.name for one in self.machines)}")
+        raise LabError(f"unknown machine {name!r}; expected one of {', '.join(other.name for other in self.machines)}")
 
     @classmethod
     def existing(cls, subnet: str) -> "Lab":
         """Describe the lab in `subnet`, inferring the node count from its state directory."""
-        lab = cls.of(subnet)
-        found = [path.name.removeprefix("node") for path in lab.folder.glob("node*")] if lab.folder.is_dir() else []
-        numbers = [int(text) for text in found if text.isdecimal()]
-        return cls.of(subnet, max(numbers)) if numbers else lab
+        lab = cls.from_subnet(subnet)
+        suffixes = (
+            [path.name.removeprefix("node") for path in lab.state_dir.glob("node*")] if lab.state_dir.is_dir() else []
+        )
+        numbers = [int(text) for text in suffixes if text.isdecimal()]
+        return cls.from_subnet(subnet, max(numbers)) if numbers else lab

@@ -10,17 +10,17 @@ from pathlib import Path
 from signal import SIGKILL
 from typing import TypeVar
 
-from benchmarks.systems.system import READY_S, System
-from benchmarks.usage import usage_of
+from benchmarks.systems.system import READY_TIMEOUT_S, System
+from benchmarks.usage import read_usage
 from paxos_twisted_lab.backend import ClusterError
-from paxos_twisted_lab.local.processes import GONE, Process, spawn
+from paxos_twisted_lab.local.processes import EXITED, Process, spawn
 
-GONE_S = 10.0
+EXIT_TIMEOUT_S = 10.0
 """Maximum time to wait for a killed process to exit."""
-POLL_S = 0.05
+POLL_INTERVAL_S = 0.05
 LOG_LINES_SHOWN = 8
 
-PINNED = Path(sys.prefix) / "peers"
+PINNED_DIR = Path(sys.prefix) / "peers"
 """Directory in which `make bench` installs the versions pinned in `benchmarks/systems/pinned`."""
 
 Value = TypeVar("Value")
@@ -29,8 +29,8 @@ Value = TypeVar("Value")
 class Daemons:
     """Server processes by node ID. Start them from the main thread, because they die with their parent thread."""
 
-    def __init__(self, logs: Path) -> None:
-        self._logs = logs
+    def __init__(self, log_dir: Path) -> None:
+        self._log_dir = log_dir
         self._children: dict[int, tuple[subprocess.Popen[bytes], Process]] = {}
         self.command = ""
         """The shell command line of the first node that was started."""
@@ -43,38 +43,40 @@ class Daemons:
         """
         self.command = self.command or shlex.join(command)
         try:
-            started = spawn(["benchmarks.execute", *command], self._log(node), dies_with_us=True)
+            started = spawn(["benchmarks.execute", *command], self._log_path(node), die_with_parent=True)
         except OSError as error:
             raise ClusterError(f"cannot start {command[0]}: {error}") from error
         self._children[node] = started
 
     def is_alive(self, node: int) -> bool:
         """Return whether the node's process exists."""
-        return node in self._children and self._children[node][1].state != GONE
+        return node in self._children and self._children[node][1].state != EXITED
 
-    def pids(self, besides: int | None = None) -> list[int]:
+    def pids(self, exclude: int | None = None) -> list[int]:
         """Return the process IDs of all running nodes except `exclude`."""
-        return [self._children[node][1].pid for node in self._children if node != besides and self.is_alive(node)]
+        return [self._children[node][1].pid for node in self._children if node != exclude and self.is_alive(node)]
 
     def cpu_s(self, node: int) -> float:
         """Return the cumulative CPU time of a running node."""
-        return usage_of([self._children[node][1].pid]).cpu_s
+        return read_usage([self._children[node][1].pid]).cpu_s
 
     def kill(self, *nodes: int) -> None:
         """Send SIGKILL to the nodes, and wait for them to exit."""
-        ended = [self._children.pop(node) for node in nodes]
-        for _, process in ended:
+        children = [self._children.pop(node) for node in nodes]
+        for _, process in children:
             process.send(SIGKILL)
-        for child, process in ended:
-            process.wait(GONE_S)
-            child.wait(GONE_S)
+        for child, process in children:
+            process.wait(EXIT_TIMEOUT_S)
+            child.wait(EXIT_TIMEOUT_S)
 
     def stop(self) -> None:
         """Kill all nodes. Their data is discarded, so no graceful shutdown is needed."""
         self.kill(*self._children)
         self.command = ""
 
-    def until(self, question: Callable[[], Value | None], trouble: str, seconds: float = READY_S) -> Value:
+    def wait_for(
+        self, probe: Callable[[], Value | None], error_message: str, seconds: float = READY_TIMEOUT_S
+    ) -> Value:
         """Poll `probe` until it returns a value other than None, and return that value.
 
         Raises:
@@ -82,22 +84,24 @@ class Daemons:
         """
         deadline = time.monotonic() + seconds
         while True:
-            answer = question()
-            if answer is not None:
-                return answer
+            result = probe()
+            if result is not None:
+                return result
             for node, (_, process) in self._children.items():
-                if process.state == GONE:
-                    raise ClusterError(f"node {node} has ended:\n{self._log_end(node)}")
+                if process.state == EXITED:
+                    raise ClusterError(f"node {node} exited:\n{self._read_log_tail(node)}")
             if time.monotonic() >= deadline:
                 node = min(self._children)
-                raise ClusterError(f"{trouble} after {seconds:g} s; node {node} says:\n{self._log_end(node)}")
-            time.sleep(POLL_S)
+                raise ClusterError(
+                    f"{error_message} after {seconds:g} s; log of node {node}:\n{self._read_log_tail(node)}"
+                )
+            time.sleep(POLL_INTERVAL_S)
 
-    def _log(self, node: int) -> Path:
-        return self._logs / f"node-{node}.log"
+    def _log_path(self, node: int) -> Path:
+        return self._log_dir / f"node-{node}.log"
 
-    def _log_end(self, node: int) -> str:
-        lines = self._log(node).read_text(encoding="utf-8", errors="replace").splitlines()
+    def _read_log_tail(self, node: int) -> str:
+        lines = self._log_path(node).read_text(encoding="utf-8", errors="replace").splitlines()
         return "\n".join(f"    {line}" for line in lines[-LOG_LINES_SHOWN:])
 
 
@@ -145,6 +149,6 @@ class DaemonSystem(System):
         """Wait until all nodes are ready."""
 
 
-def place(ports: Mapping[int, int], node: int) -> str:
+def format_address(ports: Mapping[int, int], node: int) -> str:
     """Return the node's address as `host:port`."""
     return f"127.0.0.1:{ports[node]}"

@@ -6,16 +6,16 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import ClassVar
 
-from benchmarks.load import KEYS, Load, Session, connect, disconnect, run, run_load
+from benchmarks.load import KEY_COUNT, Load, Session, connect, disconnect, run, run_load
 from benchmarks.outage import run_outage
 from benchmarks.sample import Sample
 
-READY_S = 60.0
+READY_TIMEOUT_S = 60.0
 """Startup timeout. It allows for a JVM on a busy host."""
 TIMEOUT_S = 10.0
 """Socket timeout for connection setup."""
 
-WRITTEN_IN_TURN = 13
+PRELOAD_KEYS_PER_SESSION = 13
 """Number of keys that each connection writes before a read workload. It must divide `KEY_COUNT`."""
 
 Address = tuple[str, int]
@@ -44,7 +44,7 @@ class System(ABC):
 
     @classmethod
     @abstractmethod
-    def missing(cls) -> str | None:
+    def unavailable_reason(cls) -> str | None:
         """Return why the system cannot run on this host and how to install it, or None if it can run."""
 
     @abstractmethod
@@ -100,7 +100,7 @@ class System(ABC):
         """Return the cumulative CPU time of the load generator."""
 
     @abstractmethod
-    def load(self, load: Load, seconds: float, at_start: Callable[[], None], at_end: Callable[[], None]) -> Sample:
+    def load(self, load: Load, seconds: float, on_start: Callable[[], None], on_end: Callable[[], None]) -> Sample:
         """Run a closed-loop workload against the leader. See `benchmarks.load.run_load`.
 
         Raises:
@@ -110,7 +110,7 @@ class System(ABC):
         """
 
     @abstractmethod
-    def outage(self) -> float:
+    def measure_outage(self) -> float:
         """Kill the leader under load, and return the longest client gap in seconds. See `benchmarks.outage`.
 
         Raises:
@@ -127,7 +127,7 @@ class WireSystem(System):
         """Return the client address of each node."""
 
     @abstractmethod
-    def dial(self, address: Address, timeout_s: float, load: Load, first: int) -> Session:
+    def dial(self, address: Address, timeout_s: float, load: Load, first_key: int) -> Session:
         """Open a session that sends the requests of `load`, starting at key index `first_key`.
 
         Raises:
@@ -137,29 +137,31 @@ class WireSystem(System):
     def client_cpu_s(self) -> float:
         return time.process_time()
 
-    def load(self, load: Load, seconds: float, at_start: Callable[[], None], at_end: Callable[[], None]) -> Sample:
+    def load(self, load: Load, seconds: float, on_start: Callable[[], None], on_end: Callable[[], None]) -> Sample:
         address = self.addresses()[self.leader()]
         if load.reads:
-            self._write_all(address, load._replace(reads=0))
-        dialled = 0
+            self._preload(address, load._replace(reads=0))
+        session_count = 0
 
         def dial() -> Session:
-            nonlocal dialled
-            dialled += 1
+            nonlocal session_count
+            session_count += 1
             # The prime stride starts each session at a different key.
-            return self.dial(address, TIMEOUT_S, load, dialled * 7919)
+            return self.dial(address, TIMEOUT_S, load, session_count * 7919)
 
-        return run_load(dial, load.connections, load.outstanding, seconds, at_start, at_end)
+        return run_load(dial, load.connections, load.outstanding, seconds, on_start, on_end)
 
-    def _write_all(self, address: Address, load: Load) -> None:
+    def _preload(self, address: Address, load: Load) -> None:
         """Write a value of the workload's size to every key."""
-        starts = iter(range(0, KEYS, WRITTEN_IN_TURN))
-        sessions = connect(lambda: self.dial(address, TIMEOUT_S, load, next(starts)), KEYS // WRITTEN_IN_TURN)
-        for _ in range(WRITTEN_IN_TURN):
+        starts = iter(range(0, KEY_COUNT, PRELOAD_KEYS_PER_SESSION))
+        sessions = connect(
+            lambda: self.dial(address, TIMEOUT_S, load, next(starts)), KEY_COUNT // PRELOAD_KEYS_PER_SESSION
+        )
+        for _ in range(PRELOAD_KEYS_PER_SESSION):
             run(sessions, 1, 0.0, TIMEOUT_S)
         disconnect(sessions)
 
-    def outage(self) -> float:
+    def measure_outage(self) -> float:
         leader, addresses = self.leader(), self.addresses()
         return run_outage(
             lambda address, timeout_s: self.dial(address, timeout_s, Load(1, 1), 0),

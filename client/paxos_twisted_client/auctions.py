@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator
 from typing import cast
 
-from paxos_twisted.apps.auction.error_messages import auction_refusal
+from paxos_twisted.apps.auction.error_messages import format_auction_error
 from paxos_twisted.apps.auction.state_machine import (
     AuctionError,
     AuctionEvent,
@@ -19,15 +19,15 @@ from paxos_twisted.apps.auction.state_machine import (
 )
 from paxos_twisted.apps.auction.state_machine import Auctions as ListAuctions
 from paxos_twisted_client.client import Client
-from paxos_twisted_client.exceptions import Refused
-from paxos_twisted_client.runners import Way, call, stream
-from paxos_twisted_client.subscriptions import follow
+from paxos_twisted_client.exceptions import RejectedError
+from paxos_twisted_client.runners import Runner, runner_iterator, runner_method
+from paxos_twisted_client.subscriptions import iter_events
 
 
-class Auctions(Client[Way]):
+class AuctionClient(Client[Runner]):
     """A client for auctions. Starting or closing an auction requires the `auctioneer` permission."""
 
-    @call
+    @runner_method
     async def bid(self, name: str, bidder: str, amount: int) -> None:
         """Place a bid, which must exceed the highest bid so far.
 
@@ -41,9 +41,9 @@ class Auctions(Client[Way]):
                 ("over") or does not exist ("unknown").
             OutcomeUnknownError: No reply arrived in time. The bid may still take effect.
         """
-        await self._ask(Bid(name, bidder, amount))
+        await self._execute(Bid(name, bidder, amount))
 
-    @call
+    @runner_method
     async def status(self, name: str, bidder: str = "") -> AuctionStatus:
         """Get the status of an auction.
 
@@ -58,10 +58,10 @@ class Auctions(Client[Way]):
             RejectedError: The auction does not exist (reason "unknown").
             OutcomeUnknownError: No reply arrived in time. The query is safe to retry.
         """
-        return cast(AuctionStatus, await self._ask(Status(name, bidder)))
+        return cast(AuctionStatus, await self._execute(Status(name, bidder)))
 
-    @call
-    async def start(self, name: str, duration_s: float = 0) -> AuctionStatus:
+    @runner_method
+    async def start(self, name: str, duration: float = 0) -> AuctionStatus:
         """Start an auction, or restart a closed one.
 
         Args:
@@ -75,9 +75,9 @@ class Auctions(Client[Way]):
             RejectedError: The auction is already open (reason "open"), or its name is invalid ("name").
             OutcomeUnknownError: No reply arrived in time. The auction may still start.
         """
-        return cast(AuctionStatus, await self._ask(Start(name, round(duration_s * 1000))))
+        return cast(AuctionStatus, await self._execute(Start(name, round(duration * 1000))))
 
-    @call
+    @runner_method
     async def close(self, name: str) -> AuctionStatus:
         """Close an auction immediately. This has no effect on a closed auction.
 
@@ -91,9 +91,9 @@ class Auctions(Client[Way]):
             RejectedError: The auction does not exist (reason "unknown").
             OutcomeUnknownError: No reply arrived in time. The auction may still be closed.
         """
-        return cast(AuctionStatus, await self._ask(Close(name)))
+        return cast(AuctionStatus, await self._execute(Close(name)))
 
-    @stream
+    @runner_iterator
     async def auctions(self) -> AsyncIterator[AuctionStatus]:
         """Iterate over all auctions in name order, fetching one page at a time.
 
@@ -103,16 +103,16 @@ class Auctions(Client[Way]):
         Raises:
             UnavailableError: No reply arrived in time.
         """
-        after, is_all = "", False
-        while not is_all:
-            page: AuctionList = await self._ask(ListAuctions(after))
-            for one in page.auctions:
-                yield one
-                after = one.name
-            is_all = page.is_all
+        after, is_last_page = "", False
+        while not is_last_page:
+            page: AuctionList = await self._execute(ListAuctions(after))
+            for auction in page.auctions:
+                yield auction
+                after = auction.name
+            is_last_page = page.is_last_page
 
-    @stream
-    async def follow(self, name: str, start: int = -10) -> AsyncIterator[tuple[int, AuctionEvent]]:
+    @runner_iterator
+    async def subscribe(self, name: str, start: int = -10) -> AsyncIterator[tuple[int, AuctionEvent]]:
         """Stream an auction's events. The stream never ends, because a closed auction can be restarted.
 
         Args:
@@ -125,10 +125,10 @@ class Auctions(Client[Way]):
         Raises:
             ValueError: This client is already subscribed to the auction.
         """
-        async for position, event in follow(self._asking.pool, name, start):
+        async for position, event in iter_events(self._executor.pool, name, start):
             yield position, event
 
-    def _refusal(self, op: AuctionOp, result: AuctionResult) -> Refused | None:
+    def _get_rejection(self, op: AuctionOp, result: AuctionResult) -> RejectedError | None:
         if isinstance(result, AuctionError) or (isinstance(result, BidResult) and result.outcome != "success"):
-            return Refused(result.error, auction_refusal(op, result))
+            return RejectedError(result.error, format_auction_error(op, result))
         return None

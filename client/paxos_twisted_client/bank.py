@@ -2,17 +2,17 @@
 
 from typing import cast
 
-from paxos_twisted.apps.bank.error_messages import bank_refusal
+from paxos_twisted.apps.bank.error_messages import format_bank_error
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, WITHDRAW, BankOp, BankResult
 from paxos_twisted_client.client import Client
-from paxos_twisted_client.exceptions import Refused
-from paxos_twisted_client.runners import Way, call
+from paxos_twisted_client.exceptions import RejectedError
+from paxos_twisted_client.runners import Runner, runner_method
 
 
-class Bank(Client[Way]):
+class BankClient(Client[Runner]):
     """A client for the bank. Amounts are integers in the smallest currency unit."""
 
-    @call
+    @runner_method
     async def balance(self, account: int) -> int:
         """Get the balance of an account.
 
@@ -25,9 +25,9 @@ class Bank(Client[Way]):
         Raises:
             UnavailableError: No reply arrived in time.
         """
-        return await self._balance(BankOp(BALANCE, account))
+        return await self._transact(BankOp(BALANCE, account))
 
-    @call
+    @runner_method
     async def deposit(self, account: int, amount: int) -> int | None:
         """Deposit money. Any user may deposit into any account.
 
@@ -42,9 +42,9 @@ class Bank(Client[Way]):
             RejectedError: The amount is out of range (reason "amount"), or the balance would be too large ("full").
             OutcomeUnknownError: No reply arrived in time. The deposit may still take effect.
         """
-        return await self._balance(BankOp(DEPOSIT, account, amount))
+        return await self._transact(BankOp(DEPOSIT, account, amount))
 
-    @call
+    @runner_method
     async def withdraw(self, account: int, amount: int) -> int:
         """Withdraw money.
 
@@ -59,9 +59,9 @@ class Bank(Client[Way]):
             InsufficientFundsError: The balance is less than `amount`.
             OutcomeUnknownError: No reply arrived in time. The withdrawal may still take effect.
         """
-        return await self._balance(BankOp(WITHDRAW, account, amount))
+        return await self._transact(BankOp(WITHDRAW, account, amount))
 
-    @call
+    @runner_method
     async def transfer(self, account: int, to: int, amount: int) -> int:
         """Atomically transfer money between two accounts.
 
@@ -77,10 +77,10 @@ class Bank(Client[Way]):
             InsufficientFundsError: The source balance is less than `amount`.
             OutcomeUnknownError: No reply arrived in time. The transfer may still take effect.
         """
-        return await self._balance(BankOp(TRANSFER, account, amount, to))
+        return await self._transact(BankOp(TRANSFER, account, amount, to))
 
-    async def _balance(self, op: BankOp) -> int:
-        return cast(int, (await self._ask(op)).balance)
+    async def _transact(self, op: BankOp) -> int:
+        return cast(int, (await self._execute(op)).balance)
 
-    def _refusal(self, op: BankOp, result: BankResult) -> Refused | None:
-        return None if result.error is None else Refused(result.error, bank_refusal(op, result))
+    def _get_rejection(self, op: BankOp, result: BankResult) -> RejectedError | None:
+        return None if result.error is None else RejectedError(result.error, format_bank_error(op, result))

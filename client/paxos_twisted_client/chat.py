@@ -5,7 +5,7 @@ from hashlib import blake2b
 from secrets import token_bytes
 from typing import cast
 
-from paxos_twisted.apps.chat.error_messages import chat_refusal
+from paxos_twisted.apps.chat.error_messages import format_chat_error
 from paxos_twisted.apps.chat.state_machine import (
     ChatError,
     ChatOp,
@@ -15,20 +15,20 @@ from paxos_twisted.apps.chat.state_machine import (
     Page,
     Post,
     Posted,
-    RoomLine,
     RoomList,
     Rooms,
+    RoomSummary,
 )
 from paxos_twisted_client.client import Client
-from paxos_twisted_client.exceptions import Refused
-from paxos_twisted_client.runners import Way, call, stream
-from paxos_twisted_client.subscriptions import follow
+from paxos_twisted_client.exceptions import RejectedError
+from paxos_twisted_client.runners import Runner, runner_iterator, runner_method
+from paxos_twisted_client.subscriptions import iter_events
 
 
-class Chat(Client[Way]):
+class ChatClient(Client[Runner]):
     """A client for the chat. Each message has a permanent, consecutive position in its room."""
 
-    @call
+    @runner_method
     async def post(self, room: str, author: str, body: str) -> int:
         """Post a message, creating the room if necessary.
 
@@ -44,10 +44,14 @@ class Chat(Client[Way]):
             RejectedError: The room name is invalid (reason "name"), or the user may not post as `author` ("forbidden").
             OutcomeUnknownError: No reply arrived in time. The message may still be posted.
         """
-        identity = blake2b(self._name.encode(), digest_size=16).digest() if self._name else token_bytes(16)
-        return cast(Posted, await self._ask(Post(room, identity, author, body))).position
+        message_id = (
+            blake2b(self._idempotency_key.encode(), digest_size=16).digest()
+            if self._idempotency_key
+            else token_bytes(16)
+        )
+        return cast(Posted, await self._execute(Post(room, message_id, author, body))).position
 
-    @call
+    @runner_method
     async def history(self, room: str, start: int = -100) -> list[tuple[int, Message]]:
         """Fetch one page of up to 100 messages.
 
@@ -61,11 +65,11 @@ class Chat(Client[Way]):
         Raises:
             UnavailableError: No reply arrived in time.
         """
-        page: Page = await self._ask(History(room, start))
+        page: Page = await self._execute(History(room, start))
         return list(enumerate(page.messages, page.first))
 
-    @stream
-    async def rooms(self) -> AsyncIterator[RoomLine]:
+    @runner_iterator
+    async def rooms(self) -> AsyncIterator[RoomSummary]:
         """Iterate over all rooms in name order, fetching one page at a time.
 
         Yields:
@@ -74,16 +78,16 @@ class Chat(Client[Way]):
         Raises:
             UnavailableError: No reply arrived in time.
         """
-        after, is_all = "", False
-        while not is_all:
-            page: RoomList = await self._ask(Rooms(after))
-            for line in page.rooms:
-                yield line
-                after = line.name
-            is_all = page.is_all
+        after, is_last_page = "", False
+        while not is_last_page:
+            page: RoomList = await self._execute(Rooms(after))
+            for summary in page.rooms:
+                yield summary
+                after = summary.name
+            is_last_page = page.is_last_page
 
-    @stream
-    async def follow(self, room: str, start: int = -10) -> AsyncIterator[tuple[int, Message]]:
+    @runner_iterator
+    async def subscribe(self, room: str, start: int = -10) -> AsyncIterator[tuple[int, Message]]:
         """Stream a room's messages indefinitely.
 
         Args:
@@ -97,8 +101,8 @@ class Chat(Client[Way]):
         Raises:
             ValueError: This client is already subscribed to the room.
         """
-        async for position, message in follow(self._asking.pool, room, start):
+        async for position, message in iter_events(self._executor.pool, room, start):
             yield position, message
 
-    def _refusal(self, op: ChatOp, result: ChatResult) -> Refused | None:
-        return Refused(result.error, chat_refusal(op, result)) if isinstance(result, ChatError) else None
+    def _get_rejection(self, op: ChatOp, result: ChatResult) -> RejectedError | None:
+        return RejectedError(result.error, format_chat_error(op, result)) if isinstance(result, ChatError) else None

@@ -3,10 +3,10 @@
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from paxos_twisted.apps.registry import APPLICATIONS, find
+from paxos_twisted.apps.registry import APPLICATIONS, find_application
 from paxos_twisted.common.address import Address, parse_address
 from paxos_twisted.config.yaml_loader import YamlError, parse_yaml
-from paxos_twisted.security.identity import FOLDER
+from paxos_twisted.security.identity import CERT_DIR_NAME
 from paxos_twisted_client.limits import ADDRESSES_MAX
 
 
@@ -14,7 +14,7 @@ class ClusterFileError(ValueError):
     """The cluster configuration is unreadable or invalid. The message names the file and the offending key."""
 
 
-class Target(NamedTuple):
+class ClusterTarget(NamedTuple):
     """The information needed to connect to a cluster."""
 
     cluster: str
@@ -26,7 +26,7 @@ class Target(NamedTuple):
     """The default for `--metrics-port`."""
 
 
-def read_cluster_file(path: Path) -> Target:
+def read_cluster_file(path: Path) -> ClusterTarget:
     """Read the connection settings from the cluster configuration at `path`.
 
     Raises:
@@ -47,7 +47,7 @@ def read_cluster_file(path: Path) -> Target:
         raise ClusterFileError(f"{path}: cluster: expected a name, found {cluster!r}")
     application = content.get("application")
     try:
-        app = find(application, path.parent) if isinstance(application, str) else None
+        app = find_application(application, path.parent) if isinstance(application, str) else None
     except ValueError as error:
         raise ClusterFileError(f"{path}: application: {error}") from error
     if app is None:
@@ -70,4 +70,6 @@ def read_cluster_file(path: Path) -> Target:
     port = content.get("bench_metrics_port")
     if port is not None and not (type(port) is int and 1 <= port <= 65535):
         raise ClusterFileError(f"{path}: bench_metrics_port: expected a port from 1 to 65535, found {port!r}")
-    return Target(cluster, app.name, tuple(addresses), path.parent / FOLDER if security == "tls" else None, port)
+    return ClusterTarget(
+        cluster, app.name, tuple(addresses), path.parent / CERT_DIR_NAME if security == "tls" else None, port
+    )

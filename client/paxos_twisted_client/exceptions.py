@@ -1,16 +1,16 @@
 """Exceptions raised by the client library."""
 
 
-class Refused(Exception):
+class RejectedError(Exception):
     """The request was not applied and never will be, so it is safe to retry."""
 
     def __init__(self, reason: str, text: str) -> None:
-        super().__init__(f"not done: {text}")
+        super().__init__(f"not applied: {text}")
         self.reason = reason
         """A machine-readable error code, such as "funds", "exists" or "timeout"."""
 
 
-class Unknown(Exception):
+class OutcomeUnknownError(Exception):
     """The request was sent, but no reply arrived in time.
 
     It may have been applied, or may still be. A retry can apply it twice unless both attempts use the same idempotency
@@ -18,4 +18,4 @@ class Unknown(Exception):
     """
 
     def __init__(self, text: str) -> None:
-        super().__init__(f"it may or may not have been done: {text}")
+        super().__init__(f"the request may or may not have been applied: {text}")

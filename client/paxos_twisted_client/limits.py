@@ -10,13 +10,13 @@ HOPS_MAX: Final = 2 * NODES_MAX
 It also limits a pool's connections: at the limit, the oldest one is closed if it is idle.
 """
 
-SPARES_MAX: Final = 2
+STANDBY_CONNECTIONS_MAX: Final = 2
 """Maximum number of idle TLS connections kept to other nodes, so that a failover needs no handshake."""
 
-SPARE_S: Final = 0.1
+STANDBY_DIAL_DELAY_S: Final = 0.1
 """Delay between the first result and dialing standby connections. One-shot programs exit before it elapses."""
 
-SPARE_PAUSE_S: Final = (0.1, 30.0)
+STANDBY_BACKOFF_RANGE_S: Final = (0.1, 30.0)
 """The minimum and maximum delay before redialing a standby connection.
 
 Within this range, the delay is a tenth of the outage so far. A restarting node is found quickly, while a node that
@@ -29,10 +29,10 @@ ADDRESSES_MAX: Final = 4 * NODES_MAX
 OUTSTANDING_MAX: Final = LIMITS.session_window
 """Maximum number of pending requests per session. Beyond it, `Session.submit` raises `WindowFullError`."""
 
-MOVES_KEPT: Final = 10_000
+RECONNECT_EVENTS_MAX: Final = 10_000
 """Number of recent reconnect events that a pool retains for reports. The counters include older events."""
 
-STEPS_KEPT: Final = 10_000
+DISCOVERY_STEPS_MAX: Final = 10_000
 """Number of recent leader discovery steps that a pool retains for histories and reports."""
 
 RESEND_FACTOR: Final = 3

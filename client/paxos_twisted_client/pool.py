@@ -21,26 +21,48 @@ from typing import Any, Final, NamedTuple
 from twisted.internet.defer import Deferred, DeferredList
 
 from paxos_twisted.common.address import Address, parse_address
-from paxos_twisted.common.sanitize import visible
+from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.types import ClientId
-from paxos_twisted.protocol.client import AT_LEADER, Events, Members, NoLeader, Redirect, Refused, Unknown
+from paxos_twisted.protocol.client import (
+    LEADER_ONLY,
+    Events,
+    MembershipUpdate,
+    NoLeader,
+    OutcomeUnknown,
+    Redirect,
+    RequestRejected,
+)
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello
 from paxos_twisted.security.identity import Identity
 from paxos_twisted.transport.interfaces import Clock, DelayedCall, Endpoint
 from paxos_twisted.transport.transport import TcpEndpoint
 from paxos_twisted_client.codec import Codec
-from paxos_twisted_client.connection import CAUSES, NO_LEADER, NS, REDIRECT, TIMEOUTS, NodeConnection
-from paxos_twisted_client.leader_discovery import Route
-from paxos_twisted_client.limits import HOPS_MAX, MOVES_KEPT, SPARE_PAUSE_S, SPARE_S, SPARES_MAX, STEPS_KEPT
+from paxos_twisted_client.connection import (
+    NO_LEADER,
+    NS_PER_S,
+    RECONNECT_CAUSES,
+    REDIRECT,
+    TIMEOUT_CAUSES,
+    NodeConnection,
+)
+from paxos_twisted_client.leader_discovery import LeaderFinder
+from paxos_twisted_client.limits import (
+    DISCOVERY_STEPS_MAX,
+    HOPS_MAX,
+    RECONNECT_EVENTS_MAX,
+    STANDBY_BACKOFF_RANGE_S,
+    STANDBY_CONNECTIONS_MAX,
+    STANDBY_DIAL_DELAY_S,
+)
 from paxos_twisted_client.session import Session
-from paxos_twisted_client.subscription import Feed
-from paxos_twisted_client.timeouts import Patience
+from paxos_twisted_client.subscription import Subscription
+from paxos_twisted_client.timeouts import Timeouts
 
-NOBODY: Final = ClientId(0)
+STANDBY_CLIENT_ID: Final = ClientId(0)
 """The client ID in the handshake of a standby connection, which belongs to no session."""
 
 
-class Move(NamedTuple):
+class ReconnectEvent(NamedTuple):
     """A record of the client switching away from a node or failing to reach it."""
 
     time_ns: int
@@ -52,11 +74,11 @@ class Move(NamedTuple):
     """The time spent waiting for a timeout, or 0 for other causes."""
 
 
-class Step(NamedTuple):
+class DiscoveryStep(NamedTuple):
     """One step of leader discovery, recorded for failover analysis."""
 
     time_ns: int
-    what: str
+    action: str
     """One of "dial", "welcome" (handshake done), "use" (connection reused), "left", "pause" (backoff) or "resume"."""
     address: str = ""
     cause: str = ""
@@ -73,14 +95,14 @@ class Pool:
         *,
         cluster: str,
         application: str,
-        patience: Patience | None = None,
+        timeouts: Timeouts | None = None,
         rng: Random | None = None,
         identity: Identity | None = None,
         now_ns: Callable[[], int] = monotonic_ns,
         endpoint: Callable[[Address], Endpoint] | None = None,
-        on_move: Callable[[Move], None] | None = None,
+        on_reconnect: Callable[[ReconnectEvent], None] | None = None,
         loss: float = 0.0,
-        age_ms: int | None = None,
+        max_staleness_ms: int | None = None,
     ) -> None:
         """Create a pool. It connects on demand.
 
@@ -100,42 +122,42 @@ class Pool:
                 `ANY_STALENESS`. If None, the leader serves reads.
         """
         assert addresses
-        self.patience = patience or Patience()
+        self.timeouts = timeouts or Timeouts()
         self.now_ns = now_ns
-        self.age_ms = age_ms
+        self.max_staleness_ms = max_staleness_ms
         self.codec = Codec(application)
         self.sessions: dict[int, Session] = {}
-        self.feeds: dict[str, Feed] = {}
+        self.subscriptions: dict[str, Subscription] = {}
         """The active subscriptions, by topic."""
         self.current: NodeConnection | None = None  # The open connection to the presumed leader.
-        self.is_settled = False  # The current node has returned a result.
-        self.reconnects = dict.fromkeys(CAUSES, 0)  # Counts by cause.
-        self.moves: deque[Move] = deque(maxlen=MOVES_KEPT)
-        self.steps: deque[Step] = deque(maxlen=STEPS_KEPT)
-        self.trouble = ""  # Human-readable; cleared once a node returns a result.
+        self.is_confirmed = False  # The current node has returned a result.
+        self.reconnects = dict.fromkeys(RECONNECT_CAUSES, 0)  # Counts by cause.
+        self.reconnect_events: deque[ReconnectEvent] = deque(maxlen=RECONNECT_EVENTS_MAX)
+        self.steps: deque[DiscoveryStep] = deque(maxlen=DISCOVERY_STEPS_MAX)
+        self.last_error = ""  # Human-readable; cleared once a node returns a result.
         self._reactor = reactor
         self._cluster = cluster
         self._identity = identity
         self._rng = rng or Random()
-        self._route = Route(addresses, self.patience, self._rng)
-        self._loses = None if not loss else lambda: self._rng.random() < loss
+        self._finder = LeaderFinder(addresses, self.timeouts, self._rng)
+        self._should_drop = None if not loss else lambda: self._rng.random() < loss
         self._endpoint = endpoint or (lambda address: TcpEndpoint(reactor, address, identity))
-        self.on_move = on_move
+        self.on_reconnect = on_reconnect
         self._connections: dict[Address, NodeConnection] = {}  # At most one per node, dialing or open.
         self._candidate: NodeConnection | None = None  # Becomes `current` when its handshake completes.
-        self._spares = SPARES_MAX if identity is not None else 0
-        self._spare_call: DelayedCall | None = None
-        self._spares_lost_ns = (0, 0)  # Times of the first and latest consecutive standby failures.
-        self._pause: DelayedCall | None = None
+        self._standby_limit = STANDBY_CONNECTIONS_MAX if identity is not None else 0
+        self._standby_timer: DelayedCall | None = None
+        self._standby_outage_ns = (0, 0)  # Times of the first and latest consecutive standby failures.
+        self._backoff_timer: DelayedCall | None = None
         self._rejections: dict[Address, str] = {}
-        self._opening: list[Deferred[None]] = []  # Deferreds returned by `connect`.
+        self._connect_waiters: list[Deferred[None]] = []  # Deferreds returned by `connect`.
         self._is_closed = False
-        self.user = 0
+        self.user_id = 0
         """The ID of the authenticated user, as reported in the handshake."""
 
     # Public interface
 
-    def session(self, client: ClientId | None = None, birth: int | None = None) -> Session:
+    def open_session(self, client: ClientId | None = None, session_start: int | None = None) -> Session:
         """Open a session. Nothing is sent until its first request.
 
         Args:
@@ -145,20 +167,20 @@ class Pool:
         Returns:
             The session.
         """
-        assert not self._is_closed, "the client was closed: call it inside its `with` block"
+        assert not self._is_closed, "the client is closed; use it inside its `with` block"
         session = Session(self, self._reactor, self._rng)
         if client is not None:
-            session.client, session.birth = client, birth
+            session.client, session.session_start = client, session_start
         self.sessions[session.client] = session
         return session
 
-    def follow(
+    def subscribe(
         self,
         topic: str,
         start: int,
         on_events: Callable[[int, Sequence[Any]], None],
         on_gap: Callable[[int, int], None] | None = None,
-    ) -> Feed:
+    ) -> Subscription:
         """Subscribe to a topic. The subscription continues across failovers.
 
         Args:
@@ -171,14 +193,14 @@ class Pool:
         Returns:
             The subscription. Close it to unsubscribe.
         """
-        assert topic not in self.feeds
-        feed = Feed(self, self._reactor, topic, start, on_events, on_gap)
-        self.feeds[topic] = feed
-        self._pump()
-        self.look_for_leader()
-        return feed
+        assert topic not in self.subscriptions
+        subscription = Subscription(self, self._reactor, topic, start, on_events, on_gap)
+        self.subscriptions[topic] = subscription
+        self._send_pending()
+        self.discover_leader()
+        return subscription
 
-    def forget(self, session: Session) -> None:
+    def remove_session(self, session: Session) -> None:
         """Unregister a session, so that later replies to it are ignored."""
         self.sessions.pop(session.client, None)
 
@@ -193,8 +215,8 @@ class Pool:
         if self.current is not None:
             done.callback(None)
         else:
-            self._opening.append(done)
-            self.look_for_leader()
+            self._connect_waiters.append(done)
+            self.discover_leader()
         return done
 
     def renew(self, session: Session) -> Session:
@@ -202,33 +224,33 @@ class Pool:
         if not session.outstanding:
             session.close()
         if self.current is not None:
-            self.prefer(self.current.address)  # Reconnect, so that the new session gets a recent start slot.
-        return self.session()
+            self.switch_to(self.current.address)  # Reconnect, so that the new session gets a recent start slot.
+        return self.open_session()
 
-    def prefer(self, address: Address) -> None:
+    def switch_to(self, address: Address) -> None:
         """Close the current connection and try `address` first. Requests in flight are resent."""
         connection, self.current = self.current, None
         if connection is not None:
             self._drop(connection)
-            self._new_trouble()
-        self._route.hint = address
-        self.look_for_leader()
+            self._clear_confirmation()
+        self._finder.leader_hint = address
+        self.discover_leader()
 
-    def steps_since(self, time_ns: int) -> Sequence[Step]:
+    def steps_since(self, time_ns: int) -> Sequence[DiscoveryStep]:
         """Return the leader discovery steps taken at or after `time_ns`, oldest first."""
         steps = self.steps
         if not steps or steps[-1].time_ns < time_ns:
             return ()
         return list(takewhile(lambda step: step.time_ns >= time_ns, reversed(steps)))[::-1]
 
-    def troubles_since(self, time_ns: int) -> str:
+    def format_errors_since(self, time_ns: int) -> str:
         """Return a message that lists the latest error for each node since `time_ns`."""
-        texts: dict[Address, str] = {}
-        for move in reversed(self.moves):
-            if move.time_ns < time_ns:
+        errors: dict[Address, str] = {}
+        for event in reversed(self.reconnect_events):
+            if event.time_ns < time_ns:
                 break
-            texts.setdefault(move.address, move.text)
-        return "; ".join(texts.values())
+            errors.setdefault(event.address, event.text)
+        return "; ".join(errors.values())
 
     @property
     def leader(self) -> str:
@@ -244,204 +266,212 @@ class Pool:
             A Deferred that fires when every socket is closed.
         """
         self._is_closed = True
-        for call in self._pause, self._spare_call:
+        for call in self._backoff_timer, self._standby_timer:
             if call is not None:
                 call.cancel()
-        self._pause = self._spare_call = None
-        for feed in list(self.feeds.values()):
-            feed.close()
+        self._backoff_timer = self._standby_timer = None
+        for subscription in list(self.subscriptions.values()):
+            subscription.close()
         for session in list(self.sessions.values()):
             session.close()
         connections, self._connections = list(self._connections.values()), {}
         self.current = self._candidate = None
-        self._opened()
+        self._notify_connect_waiters()
         return DeferredList([connection.close() for connection in connections]).addCallback(lambda _: None)
 
     # Called by sessions
 
-    def look_for_leader(self) -> None:
+    def discover_leader(self) -> None:
         """Start a discovery round, unless the pool is closed, connected or already searching."""
-        if self._is_closed or self.current or self._candidate or self._pause:
+        if self._is_closed or self.current or self._candidate or self._backoff_timer:
             return
-        self._route.asked.clear()
-        self._ask_next()
+        self._finder.tried.clear()
+        self._try_next_node()
 
     # ConnectionObserver
 
     @property
-    def reads_age_ms(self) -> int:
+    def read_staleness_ms(self) -> int:
         """The staleness bound to send with reads.
 
         A standby connection is used without knowing whether its node leads. Just after a failover, a follower could
         take up to 100 ms to serve a read, so `LEADER_ONLY` makes it redirect the client instead.
         """
-        if self.age_ms is None:
-            return AT_LEADER if self._spares and not self.is_settled else 0
-        return self.age_ms
+        if self.max_staleness_ms is None:
+            return LEADER_ONLY if self._standby_limit and not self.is_confirmed else 0
+        return self.max_staleness_ms
 
-    def settle(self, connection: NodeConnection) -> None:
+    def confirm_leader(self, connection: NodeConnection) -> None:
         """End leader discovery, close surplus idle connections and schedule standby connections."""
-        if self.is_settled or connection is not self.current:
+        if self.is_confirmed or connection is not self.current:
             return
-        self.is_settled = True
-        self.trouble = ""
-        self._route.settle(connection.address)
+        self.is_confirmed = True
+        self.last_error = ""
+        self._finder.confirm_leader(connection.address)
         others = [other for other in self._connections.values() if other is not connection]
-        for other in others[self._spares :]:
-            if self.waits_since_ns(other) is None:
+        for other in others[self._standby_limit :]:
+            if self.get_oldest_pending_ns(other) is None:
                 self._drop(other)
-        self._spares_lost_ns = (self.now_ns(),) * 2
-        self._dial_spares_in(SPARE_S)
+        self._standby_outage_ns = (self.now_ns(),) * 2
+        self._schedule_standby_dial(STANDBY_DIAL_DELAY_S)
 
-    def on_open(self, connection: NodeConnection, word: Redirect | NoLeader | None) -> None:
+    def on_open(self, connection: NodeConnection, leader_hint: Redirect | NoLeader | None) -> None:
         """Make the candidate the current connection and send pending requests, unless the node is not the leader."""
         if connection is not self._candidate:
             return  # A standby connection.
         self._candidate = None
-        self._step("welcome", connection.address)
+        self._record_step("welcome", connection.address)
         self._rejections.clear()
         self.current = connection
-        if connection.user != self.user:
-            self.user = connection.user
+        if connection.user_id != self.user_id:
+            self.user_id = connection.user_id
             for client, session in list(self.sessions.items()):
-                session.belong_to(self.user)
+                session.bind_user(self.user_id)
                 if session.client != client:
                     self.sessions[session.client] = self.sessions.pop(client)
-        if word is not None and self.age_ms is None:
-            self._on_word(connection, word)
+        if leader_hint is not None and self.max_staleness_ms is None:
+            self._on_not_leader(connection, leader_hint)
         else:
-            self._pump()
-            self._opened()
+            self._send_pending()
+            self._notify_connect_waiters()
 
-    def on_reply(self, connection: NodeConnection, reply: Refused | Redirect | NoLeader | Unknown) -> None:
+    def on_reply(
+        self, connection: NodeConnection, reply: RequestRejected | Redirect | NoLeader | OutcomeUnknown
+    ) -> None:
         """Handle a reply without a result, or an unsolicited notice (seq 0) that the node is not the leader."""
         if reply.seq == 0:
             # If requests are in flight, wait for their replies before leaving the node.
-            is_idle = _oldest_ns(self.sessions, connection) is None
-            if isinstance(reply, Redirect | NoLeader) and is_idle and self.age_ms is None:
-                self._on_word(connection, reply)
+            is_idle = _get_oldest_pending_ns(self.sessions, connection) is None
+            if isinstance(reply, Redirect | NoLeader) and is_idle and self.max_staleness_ms is None:
+                self._on_not_leader(connection, reply)
             return
         session = self.sessions.get(reply.client)
         if session is None:
             return
         if not session.on_reply(connection, reply):
             return
-        is_again = self.is_settled and isinstance(reply, Redirect) and reply.address == str(connection.address)
+        is_self_redirect = (
+            self.is_confirmed and isinstance(reply, Redirect) and reply.address == str(connection.address)
+        )
         # A node may redirect to itself after a membership change.
-        if not (is_again or isinstance(reply, Refused)):
-            self._on_word(connection, reply)
-        session.pump()  # The pool may already have switched to another node.
+        if not (is_self_redirect or isinstance(reply, RequestRejected)):
+            self._on_not_leader(connection, reply)
+        session.send_pending()  # The pool may already have switched to another node.
 
-    def waits_since_ns(self, connection: NodeConnection) -> int | None:
-        oldest_ns = [_oldest_ns(asking, connection) for asking in (self.sessions, self.feeds)]
+    def get_oldest_pending_ns(self, connection: NodeConnection) -> int | None:
+        oldest_ns = [
+            _get_oldest_pending_ns(requesters, connection) for requesters in (self.sessions, self.subscriptions)
+        ]
         return min((sent_ns for sent_ns in oldest_ns if sent_ns is not None), default=None)
 
     def on_events(self, connection: NodeConnection, events: Events[Any]) -> None:
-        feed = self.feeds.get(events.topic)
-        if feed is not None and feed.connection is connection:
-            feed.take(events)
+        subscription = self.subscriptions.get(events.topic)
+        if subscription is not None and subscription.connection is connection:
+            subscription.handle_events(events)
 
-    def on_members(self, connection: NodeConnection, members: Members) -> None:
+    def on_members(self, connection: NodeConnection, members: MembershipUpdate) -> None:
         """Learn the members' addresses and disconnect from nodes whose certificates are revoked."""
         with suppress(ValueError):
-            self._route.learn([parse_address(address) for address in members.addresses])
-        if self._identity is not None and members.revoked and connection.who is not None:
-            self._identity.revoke(members.revoked, connection.who.name)
-            for each in list(self._connections.values()):
-                each.leave_if_among(self._identity.papers.revoked)
+            self._finder.add_addresses([parse_address(address) for address in members.addresses])
+        if self._identity is not None and members.revoked and connection.principal is not None:
+            self._identity.revoke(members.revoked, connection.principal.name)
+            for pooled in list(self._connections.values()):
+                pooled.close_if_revoked(self._identity.credentials.revoked)
 
     def on_writable(self, connection: NodeConnection) -> None:
         if connection is self.current:
-            self._pump()
+            self._send_pending()
 
     def on_lost(self, connection: NodeConnection, cause: str, text: str, waited_s: float) -> None:
         """Requeue the connection's requests, and continue discovery if the connection was in use."""
-        address, text = connection.address, visible(text)
+        address, text = connection.address, escape_control_chars(text)
         self._connections.pop(address, None)
-        if not self.is_settled or connection is self.current:
-            self.trouble = text
-        if cause in TIMEOUTS:
-            self._route.distrust(address, self.now_ns())
-        if connection.rejected is not None and connection.rejected.reason != "full":
+        if not self.is_confirmed or connection is self.current:
+            self.last_error = text
+        if cause in TIMEOUT_CAUSES:
+            self._finder.suspect(address, self.now_ns())
+        if connection.rejection is not None and connection.rejection.reason != "full":
             self._rejections[address] = text
-        was_used = connection is self.current or connection is self._candidate
+        was_active = connection is self.current or connection is self._candidate
         if connection is self._candidate:
             self._candidate = None
         if connection is self.current:
             self.current = None
-            self._new_trouble()
-        if was_used:
-            if self._route.hint == address:
-                self._route.hint = None
-            self._count(address, cause, text, waited_s)
-        self._forget_connection(connection)
-        if not was_used:
-            self._pump()
+            self._clear_confirmation()
+        if was_active:
+            if self._finder.leader_hint == address:
+                self._finder.leader_hint = None
+            self._record_reconnect(address, cause, text, waited_s)
+        self._detach_connection(connection)
+        if not was_active:
+            self._send_pending()
             if address not in self._rejections:
-                self._dial_spares_in(self._spare_pause_s())
-        elif self._is_wanted():
-            self._ask_next()
+                self._schedule_standby_dial(self._next_standby_backoff_s())
+        elif self._needs_connection():
+            self._try_next_node()
 
     # Internals
 
-    def _on_word(self, connection: NodeConnection, word: Redirect | NoLeader | Unknown) -> None:
+    def _on_not_leader(self, connection: NodeConnection, reply: Redirect | NoLeader | OutcomeUnknown) -> None:
         """Switch away from a node that is not the leader, keeping its connection for pending replies and reuse."""
         if connection is not self.current:
             return
         address = connection.address
         self.current = None
-        self._new_trouble()
-        self._route.asked.add(address)
-        self._route.hint = None
+        self._clear_confirmation()
+        self._finder.tried.add(address)
+        self._finder.leader_hint = None
         cause = NO_LEADER
-        if isinstance(word, Redirect):
+        if isinstance(reply, Redirect):
             cause = REDIRECT
-            text = f"{address} says that node {word.leader} at {visible(word.address)} leads"
+            text = f"{address} redirected to node {reply.leader} at {escape_control_chars(reply.address)}"
             try:
-                self._route.hint = parse_address(word.address)
+                self._finder.leader_hint = parse_address(reply.address)
             except ValueError:
-                text = f"{address} redirects to {word.address!r}, which is no address"
+                text = f"{address} redirected to invalid address {reply.address!r}"
         else:
-            text = f"{address}: {visible(word.text)}"
-            if isinstance(word, NoLeader):
-                self._route.postpone(address, word.retry_after_ms, self.now_ns())
-        self.trouble = text
-        self._count(address, cause, text, 0.0)
-        if self._is_wanted():
-            self._ask_next()
+            text = f"{address}: {escape_control_chars(reply.text)}"
+            if isinstance(reply, NoLeader):
+                self._finder.postpone(address, reply.retry_after_ms, self.now_ns())
+        self.last_error = text
+        self._record_reconnect(address, cause, text, 0.0)
+        if self._needs_connection():
+            self._try_next_node()
 
-    def _new_trouble(self) -> None:
-        if self.is_settled:
-            self.is_settled = False
-            self._route.asked.clear()
+    def _clear_confirmation(self) -> None:
+        if self.is_confirmed:
+            self.is_confirmed = False
+            self._finder.tried.clear()
 
-    def _is_wanted(self) -> bool:
+    def _needs_connection(self) -> bool:
         return not self._is_closed and (
-            bool(self._opening) or bool(self.feeds) or any(session.outstanding for session in self.sessions.values())
+            bool(self._connect_waiters)
+            or bool(self.subscriptions)
+            or any(session.outstanding for session in self.sessions.values())
         )
 
-    def _ask_next(self) -> None:
+    def _try_next_node(self) -> None:
         """Try the next node in this round, or end the round if none is left."""
         now_ns = self.now_ns()
-        address = self._route.choose(now_ns)
+        address = self._finder.choose_next(now_ns)
         if address is None:
             self._end_round(now_ns)
             return
-        self._route.asked.add(address)
+        self._finder.tried.add(address)
         connection = self._connections.get(address)
         if connection is not None and connection.is_open:
-            self._step("use", address)
+            self._record_step("use", address)
             self.current = connection
-            self._pump()
+            self._send_pending()
             return
         if connection is not None:  # A standby connection is already dialing.
             self._candidate = connection
             return
         for other in list(self._connections.values())[: max(len(self._connections) + 1 - HOPS_MAX, 0)]:
-            if self.waits_since_ns(other) is None:
+            if self.get_oldest_pending_ns(other) is None:
                 self._drop(other)
-        self._step("dial", address)
-        self._candidate = self._dial(address, self._some_client())
+        self._record_step("dial", address)
+        self._candidate = self._dial(address, self._pick_client_id())
 
     def _dial(self, address: Address, client: ClientId) -> NodeConnection:
         token = "" if self._identity is None else self._identity.token
@@ -452,92 +482,92 @@ class Pool:
             self,
             codec=self.codec,
             hello=hello,
-            patience=self.patience,
+            timeouts=self.timeouts,
             now_ns=self.now_ns,
-            loses=self._loses,
+            should_drop=self._should_drop,
         )
         self._connections[address] = connection
         connection.dial(self._endpoint(address))
         return connection
 
-    def _spare_pause_s(self) -> float:
+    def _next_standby_backoff_s(self) -> float:
         """Record a standby connection failure and return the delay before redialing."""
-        (shortest_s, longest_s), (first_ns, last_ns), now_ns = SPARE_PAUSE_S, self._spares_lost_ns, self.now_ns()
-        if now_ns - last_ns > 2 * longest_s * NS:
+        (min_s, max_s), (first_ns, last_ns), now_ns = STANDBY_BACKOFF_RANGE_S, self._standby_outage_ns, self.now_ns()
+        if now_ns - last_ns > 2 * max_s * NS_PER_S:
             first_ns = now_ns
-        self._spares_lost_ns = first_ns, now_ns
-        return min(max((now_ns - first_ns) / NS / 10, shortest_s), longest_s)
+        self._standby_outage_ns = first_ns, now_ns
+        return min(max((now_ns - first_ns) / NS_PER_S / 10, min_s), max_s)
 
-    def _dial_spares_in(self, delay_s: float) -> None:
-        if self._spares and self._spare_call is None and not self._is_closed:
-            self._spare_call = self._reactor.callLater(delay_s, self._dial_spares)
+    def _schedule_standby_dial(self, delay_s: float) -> None:
+        if self._standby_limit and self._standby_timer is None and not self._is_closed:
+            self._standby_timer = self._reactor.callLater(delay_s, self._dial_standbys)
 
-    def _dial_spares(self) -> None:
+    def _dial_standbys(self) -> None:
         """Connect to other nodes ahead of a failover, because each TLS handshake costs a busy node milliseconds."""
-        self._spare_call = None
-        if self.is_settled:
-            missing = [address for address in self._route.addresses if address not in self._connections]
-            for address in missing[: max(self._spares + 1 - len(self._connections), 0)]:
-                self._dial(address, NOBODY)
+        self._standby_timer = None
+        if self.is_confirmed:
+            missing = [address for address in self._finder.addresses if address not in self._connections]
+            for address in missing[: max(self._standby_limit + 1 - len(self._connections), 0)]:
+                self._dial(address, STANDBY_CLIENT_ID)
 
     def _end_round(self, now_ns: int) -> None:
         """Back off after an unsuccessful round, or fail all requests if every node rejected the handshake."""
-        if all(address in self._rejections for address in self._route.addresses):
+        if all(address in self._rejections for address in self._finder.addresses):
             text = "; ".join(dict.fromkeys(self._rejections.values()))
             self._rejections.clear()
-            self._opened()
+            self._notify_connect_waiters()
             for session in list(self.sessions.values()):
-                session.end_all("rejected", text)
+                session.fail_all("rejected", text)
             return
-        self._pause = self._reactor.callLater(self._route.next_pause_s(now_ns), self._new_round)
-        self._step("pause")
+        self._backoff_timer = self._reactor.callLater(self._finder.next_backoff_s(now_ns), self._start_round)
+        self._record_step("pause")
 
-    def _new_round(self) -> None:
-        self._pause = None
-        self._step("resume")
-        self._route.asked.clear()
-        if self._is_wanted():
-            self._ask_next()
+    def _start_round(self) -> None:
+        self._backoff_timer = None
+        self._record_step("resume")
+        self._finder.tried.clear()
+        if self._needs_connection():
+            self._try_next_node()
 
-    def _opened(self) -> None:
-        opening, self._opening = self._opening, []
-        for done in opening:
+    def _notify_connect_waiters(self) -> None:
+        waiters, self._connect_waiters = self._connect_waiters, []
+        for done in waiters:
             done.callback(None)
 
-    def _pump(self) -> None:
+    def _send_pending(self) -> None:
         for session in list(self.sessions.values()):
             if session.outstanding:
-                session.pump()
-        for feed in list(self.feeds.values()):
-            feed.pump()
+                session.send_pending()
+        for subscription in list(self.subscriptions.values()):
+            subscription.resubscribe()
 
     def _drop(self, connection: NodeConnection) -> None:
         self._connections.pop(connection.address, None)
         connection.close()
-        self._forget_connection(connection)
+        self._detach_connection(connection)
 
-    def _forget_connection(self, connection: NodeConnection) -> None:
+    def _detach_connection(self, connection: NodeConnection) -> None:
         for session in list(self.sessions.values()):
             session.on_lost(connection)
-        for feed in list(self.feeds.values()):
-            feed.on_lost(connection)
+        for subscription in list(self.subscriptions.values()):
+            subscription.on_lost(connection)
 
-    def _some_client(self) -> ClientId:
+    def _pick_client_id(self) -> ClientId:
         """Return any session's ID for the handshake. Each request carries its own client ID."""
         return ClientId(next(iter(self.sessions), 0))
 
-    def _count(self, address: Address, cause: str, text: str, waited_s: float) -> None:
+    def _record_reconnect(self, address: Address, cause: str, text: str, waited_s: float) -> None:
         self.reconnects[cause] += 1
-        self._step("left", address, cause)
-        move = Move(self.now_ns(), address, cause, text, waited_s)
-        self.moves.append(move)
-        if self.on_move is not None:
-            self.on_move(move)
+        self._record_step("left", address, cause)
+        event = ReconnectEvent(self.now_ns(), address, cause, text, waited_s)
+        self.reconnect_events.append(event)
+        if self.on_reconnect is not None:
+            self.on_reconnect(event)
 
-    def _step(self, what: str, address: Address | None = None, cause: str = "") -> None:
-        self.steps.append(Step(self.now_ns(), what, "" if address is None else str(address), cause))
+    def _record_step(self, action: str, address: Address | None = None, cause: str = "") -> None:
+        self.steps.append(DiscoveryStep(self.now_ns(), action, "" if address is None else str(address), cause))
 
 
-def _oldest_ns(asking: Mapping[Any, Session | Feed], connection: NodeConnection) -> int | None:
-    waits = (each.waits_since_ns(connection) for each in asking.values())
-    return min((sent_ns for sent_ns in waits if sent_ns is not None), default=None)
+def _get_oldest_pending_ns(requesters: Mapping[Any, Session | Subscription], connection: NodeConnection) -> int | None:
+    send_times = (requester.get_oldest_pending_ns(connection) for requester in requesters.values())
+    return min((sent_ns for sent_ns in send_times if sent_ns is not None), default=None)

@@ -18,17 +18,17 @@ from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, overloa
 from twisted.internet.defer import Deferred
 
 from paxos_twisted.common.portability import create_reactor
-from paxos_twisted_client.exceptions import Refused, Unknown
+from paxos_twisted_client.exceptions import OutcomeUnknownError, RejectedError
 
 P = ParamSpec("P")
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
-Work = Callable[[], Awaitable[T]]
+AsyncTask = Callable[[], Awaitable[T]]
 """An asynchronous function to run in the reactor."""
 
 
-class Crossing:
+class CrossThreadQueue:
     """A queue of calls to run in another thread.
 
     Wakeups are coalesced because each one releases the GIL, which can take milliseconds to regain from a busy thread.
@@ -37,33 +37,33 @@ class Crossing:
     def __init__(self, wake: Callable[[Callable[[], None]], object]) -> None:
         self._wake = wake
         self._calls: deque[Callable[[], object]] = deque()
-        self._is_woken = False
+        self._wakeup_pending = False
 
-    def call(self, function: Callable[[], object]) -> None:
+    def put(self, function: Callable[[], object]) -> None:
         """Schedule `function` in the target thread, in FIFO order."""
         self._calls.append(function)
-        if not self._is_woken:
-            self._is_woken = True
-            self._wake(self._make)
+        if not self._wakeup_pending:
+            self._wakeup_pending = True
+            self._wake(self._drain)
 
-    def _make(self) -> None:
-        self._is_woken = False  # Clear the flag before draining, so that no wakeup is lost.
+    def _drain(self) -> None:
+        self._wakeup_pending = False  # Clear the flag before draining, so that no wakeup is lost.
         while self._calls:
             self._calls.popleft()()
 
 
-class Background:
+class ReactorThread:
     """A reactor that runs in a daemon thread until the process exits."""
 
     def __init__(self) -> None:
         self.reactor = create_reactor()
         self.reactor.seconds = time.monotonic  # Keep timers independent of wall-clock changes.
-        self._crossing = Crossing(self.reactor.callFromThread)
-        self._process = os.getpid()
-        loop = threading.Thread(target=self.reactor.run, args=(False,), name="paxos-twisted client", daemon=True)
-        loop.start()
+        self._queue = CrossThreadQueue(self.reactor.callFromThread)
+        self._pid = os.getpid()
+        thread = threading.Thread(target=self.reactor.run, args=(False,), name="paxos-twisted client", daemon=True)
+        thread.start()
 
-    def start(self, work: Work[T], tell: Callable[[Any, BaseException | None], object]) -> Callable[[], None]:
+    def submit(self, task: AsyncTask[T], on_done: Callable[[Any, BaseException | None], object]) -> Callable[[], None]:
         """Run a task in the reactor thread.
 
         Args:
@@ -76,57 +76,59 @@ class Background:
         Raises:
             RuntimeError: The process has forked, so the thread no longer exists.
         """
-        if os.getpid() != self._process:
+        if os.getpid() != self._pid:
             raise RuntimeError("this client was opened before the process was forked; open another one")
         running: list[Deferred[T]] = []
 
-        def begin() -> None:
-            running.append(Deferred.fromCoroutine(_await(work)))
-            running[0].addCallbacks(lambda result: tell(result, None), lambda why: tell(None, _short(why.value)))
+        def start_task() -> None:
+            running.append(Deferred.fromCoroutine(_await(task)))
+            running[0].addCallbacks(
+                lambda result: on_done(result, None), lambda failure: on_done(None, _strip_traceback(failure.value))
+            )
 
-        def end() -> None:
+        def cancel() -> None:
             running[0].cancel()
 
-        self._crossing.call(begin)
-        return partial(self._crossing.call, end)
+        self._queue.put(start_task)
+        return partial(self._queue.put, cancel)
 
 
 _lock = threading.Lock()
-_one = cache(Background)
+_cached_thread = cache(ReactorThread)
 
 
-def background() -> Background:
+def get_reactor_thread() -> ReactorThread:
     """Return the process-wide reactor thread, starting it on first use."""
     with _lock:
-        return _one()
+        return _cached_thread()
 
 
-def _forget() -> None:
-    _one.cache_clear()
+def _reset_after_fork() -> None:
+    _cached_thread.cache_clear()
     _lock.release()
 
 
-os.register_at_fork(before=_lock.acquire, after_in_parent=_lock.release, after_in_child=_forget)
+os.register_at_fork(before=_lock.acquire, after_in_parent=_lock.release, after_in_child=_reset_after_fork)
 
 
-class Blocking:
+class BlockingRunner:
     """A runner that blocks the caller until the result is available. It can be used from any thread."""
 
     def __init__(self) -> None:
-        self._background = background()
-        self.reactor = self._background.reactor
+        self._thread = get_reactor_thread()
+        self.reactor = self._thread.reactor
 
-    def run(self, work: Work[T]) -> T:
+    def run(self, task: AsyncTask[T]) -> T:
         """Run `task` and return its result, canceling it on `KeyboardInterrupt`."""
         future: concurrent.futures.Future[T] = concurrent.futures.Future()
-        end = self._background.start(work, partial(_end, future))
+        cancel = self._thread.submit(task, partial(_resolve_future, future))
         try:
             return future.result()
         except KeyboardInterrupt:
-            end()
+            cancel()
             raise
 
-    def each(self, items: AsyncIterator[T]) -> Iterator[T]:
+    def iterate(self, items: AsyncIterator[T]) -> Iterator[T]:
         """Adapt an asynchronous iterator to a blocking one."""
         while True:
             try:
@@ -135,28 +137,28 @@ class Blocking:
                 return
 
 
-class InAsyncio:
+class AsyncioRunner:
     """A runner for the asyncio event loop in which the client was opened."""
 
     def __init__(self) -> None:
-        self._background = background()
-        self.reactor = self._background.reactor
+        self._thread = get_reactor_thread()
+        self.reactor = self._thread.reactor
         self._loop = asyncio.get_running_loop()
-        self._crossing = Crossing(self._loop.call_soon_threadsafe)
+        self._queue = CrossThreadQueue(self._loop.call_soon_threadsafe)
 
-    async def run(self, work: Work[T]) -> T:
+    async def run(self, task: AsyncTask[T]) -> T:
         """Run `task` in the reactor thread and return its result, propagating cancellation."""
         future: asyncio.Future[T] = self._loop.create_future()
-        end = self._background.start(
-            work, lambda result, error: self._crossing.call(lambda: _end(future, result, error))
+        cancel = self._thread.submit(
+            task, lambda result, error: self._queue.put(lambda: _resolve_future(future, result, error))
         )
         try:
             return await future
         except asyncio.CancelledError:
-            end()
+            cancel()
             raise
 
-    async def each(self, items: AsyncIterator[T]) -> AsyncIterator[T]:
+    async def iterate(self, items: AsyncIterator[T]) -> AsyncIterator[T]:
         """Yield the items of an iterator that runs in the reactor thread."""
         while True:
             try:
@@ -166,79 +168,81 @@ class InAsyncio:
             yield item
 
 
-class InTwisted:
+class TwistedRunner:
     """A runner that uses the caller's reactor and returns Deferreds, with no extra thread."""
 
     def __init__(self, reactor: Any) -> None:
         self.reactor = reactor
 
-    def run(self, work: Work[T]) -> "Deferred[T]":
+    def run(self, task: AsyncTask[T]) -> "Deferred[T]":
         """Start `task` immediately and return a Deferred for its result."""
-        return Deferred.fromCoroutine(_await(work))
+        return Deferred.fromCoroutine(_await(task))
 
-    def each(self, items: AsyncIterator[T]) -> AsyncIterator[T]:
+    def iterate(self, items: AsyncIterator[T]) -> AsyncIterator[T]:
         """Return `items` unchanged."""
         return items
 
 
-Way = TypeVar("Way", Blocking, InAsyncio, InTwisted)
+Runner = TypeVar("Runner", BlockingRunner, AsyncioRunner, TwistedRunner)
 
 
-class Client(Protocol[T_co]):
+class HasRunner(Protocol[T_co]):
     """An object whose runner type determines the return types of its methods."""
 
     @property
-    def way(self) -> T_co: ...
+    def runner(self) -> T_co: ...
 
 
-class Call(Protocol[P, T_co]):  # type: ignore[misc]  # Deferred is invariant, but these Deferreds are only read.
+class RunnerMethod(Protocol[P, T_co]):  # type: ignore[misc]  # Deferred is invariant, but these Deferreds are only read.
     """A method that returns a value, a coroutine or a Deferred, depending on the client's runner."""
 
     @overload
-    def __get__(self, client: Client[Blocking], kind: Any = None) -> Callable[P, T_co]: ...
+    def __get__(self, client: HasRunner[BlockingRunner], owner: Any = None) -> Callable[P, T_co]: ...
     @overload
-    def __get__(self, client: Client[InAsyncio], kind: Any = None) -> Callable[P, Coroutine[Any, Any, T_co]]: ...
+    def __get__(
+        self, client: HasRunner[AsyncioRunner], owner: Any = None
+    ) -> Callable[P, Coroutine[Any, Any, T_co]]: ...
     @overload
-    def __get__(self, client: Client[InTwisted], kind: Any = None) -> "Callable[P, Deferred[T_co]]": ...
+    def __get__(self, client: HasRunner[TwistedRunner], owner: Any = None) -> "Callable[P, Deferred[T_co]]": ...
 
 
-class Stream(Protocol[P, T_co]):
+class RunnerIterator(Protocol[P, T_co]):
     """A method that returns a blocking or asynchronous iterator, depending on the client's runner."""
 
     @overload
-    def __get__(self, client: Client[Blocking], kind: Any = None) -> Callable[P, Iterator[T_co]]: ...
+    def __get__(self, client: HasRunner[BlockingRunner], owner: Any = None) -> Callable[P, Iterator[T_co]]: ...
     @overload
-    def __get__(self, client: Client[InAsyncio], kind: Any = None) -> Callable[P, AsyncIterator[T_co]]: ...
+    def __get__(self, client: HasRunner[AsyncioRunner], owner: Any = None) -> Callable[P, AsyncIterator[T_co]]: ...
     @overload
-    def __get__(self, client: Client[InTwisted], kind: Any = None) -> Callable[P, AsyncIterator[T_co]]: ...
+    def __get__(self, client: HasRunner[TwistedRunner], owner: Any = None) -> Callable[P, AsyncIterator[T_co]]: ...
 
 
-def call(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Call[P, T]:
+def runner_method(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> RunnerMethod[P, T]:
     """Decorate a coroutine method so that it runs through the client's runner."""
 
     @wraps(method)
-    def begin(client: Any, *arguments: P.args, **named: P.kwargs) -> Any:
-        return client.way.run(lambda: method(client, *arguments, **named))
+    def wrapper(client: Any, *args: P.args, **kwargs: P.kwargs) -> Any:
+        return client.runner.run(lambda: method(client, *args, **kwargs))
 
-    return cast(Call[P, T], begin)
+    return cast(RunnerMethod[P, T], wrapper)
 
 
-def stream(method: Callable[Concatenate[Any, P], AsyncIterator[T]]) -> Stream[P, T]:
+def runner_iterator(method: Callable[Concatenate[Any, P], AsyncIterator[T]]) -> RunnerIterator[P, T]:
     """Decorate an asynchronous generator method so that it is iterated through the client's runner."""
 
     @wraps(method)
-    def begin(client: Any, *arguments: P.args, **named: P.kwargs) -> Any:
-        return client.way.each(method(client, *arguments, **named))
+    def wrapper(client: Any, *args: P.args, **kwargs: P.kwargs) -> Any:
+        return client.runner.iterate(method(client, *args, **kwargs))
 
-    return cast(Stream[P, T], begin)
+    return cast(RunnerIterator[P, T], wrapper)
 
 
-def _short(error: BaseException) -> BaseException:
+def _strip_traceback(error: BaseException) -> BaseException:
     """Remove library frames from a request error, so that its traceback points to the call site."""
-    return error.with_traceback(None) if isinstance(error, Refused | Unknown) else error
+    return error.with_traceback(None) if isinstance(error, RejectedError | OutcomeUnknownError) else error
 
 
-def _end(future: Any, result: Any, error: BaseException | None) -> None:
+def _resolve_future(future: Any, result: Any, error: BaseException | None) -> None:
     if future.done():  # The caller canceled it.
         return
     if error is None:
@@ -247,5 +251,5 @@ def _end(future: Any, result: Any, error: BaseException | None) -> None:
         future.set_exception(error)
 
 
-async def _await(work: Work[T]) -> T:
-    return await work()
+async def _await(task: AsyncTask[T]) -> T:
+    return await task()

@@ -21,13 +21,20 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
-from paxos_twisted.common.sanitize import visible
+from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.types import ClientId
-from paxos_twisted.protocol.client import FINAL_REFUSALS, NoLeader, Read, Redirect, Refused, Unknown
-from paxos_twisted.protocol.command import CLIENT_ID_MAX, Command, Series
-from paxos_twisted.statemachine.users import session_id, user_of
+from paxos_twisted.protocol.client import (
+    FINAL_REJECTIONS,
+    NoLeader,
+    OutcomeUnknown,
+    ReadRequest,
+    Redirect,
+    RequestRejected,
+)
+from paxos_twisted.protocol.command import CLIENT_ID_MAX, Command, OpBatch
+from paxos_twisted.statemachine.users import extract_user_id, make_session_id
 from paxos_twisted.transport.interfaces import Clock, DelayedCall
-from paxos_twisted_client.connection import NS, NodeConnection
+from paxos_twisted_client.connection import NS_PER_S, NodeConnection
 from paxos_twisted_client.limits import OUTSTANDING_MAX, RESEND_FACTOR
 
 if TYPE_CHECKING:
@@ -39,7 +46,7 @@ REFUSED: Final = "refused"
 UNKNOWN: Final = "unknown"
 
 _log = Logger()
-_seq_of = attrgetter("seq")
+_get_seq = attrgetter("seq")
 
 
 class WindowFullError(Exception):
@@ -51,10 +58,11 @@ class Request:
 
     __slots__ = (
         "attempts",
+        "backoff_count",
         "client",
         "command",
+        "connection",
         "finished_ns",
-        "holds",
         "in_doubt",
         "on_done",
         "op",
@@ -65,7 +73,6 @@ class Request:
         "seq",
         "started_ns",
         "text",
-        "via",
     )
 
     def __init__(
@@ -90,11 +97,11 @@ class Request:
         self.text = ""
         """The human-readable error message."""
         self.attempts = 0
-        self.holds = 0  # Number of retryable rejections.
+        self.backoff_count = 0  # Number of retryable rejections.
         self.in_doubt = False  # An attempt is unaccounted for. Never reset.
         # Built once, so that all attempts are identical. None for reads that bypass the log.
-        self.command: Command[Any] | Series[Any] | None = None
-        self.via: NodeConnection | None = None  # Set while an attempt is in flight.
+        self.command: Command[Any] | OpBatch[Any] | None = None
+        self.connection: NodeConnection | None = None  # Set while an attempt is in flight.
         self.sent_ns = 0
 
 
@@ -107,22 +114,22 @@ class Session:
     """
 
     def __init__(self, pool: "Pool", reactor: Clock, rng: Random) -> None:
-        self.client = session_id(pool.user, rng.randint(1, CLIENT_ID_MAX))
-        self.birth: int | None = None
+        self.client = make_session_id(pool.user_id, rng.randint(1, CLIENT_ID_MAX))
+        self.session_start: int | None = None
         self.is_expired = False  # The cluster has expired this session; the caller must open a new one.
-        self.strays = 0  # Ignored replies to completed or rerouted requests.
+        self.stray_replies = 0  # Ignored replies to completed or rerouted requests.
         self._pool = pool
         self._reactor = reactor
-        self._patience = pool.patience
+        self._timeouts = pool.timeouts
         self._rng = rng
         self._now_ns = pool.now_ns
         self._outstanding: dict[int, Request] = {}  # Pending requests by seq, oldest first.
         self._is_closed = False
         self._next_seq = 1
         self._unsent: deque[Request] = deque()  # Oldest first; may include completed requests.
-        self._held: list[Request] = []  # Resent when `_backoff_timer` fires.
-        self._hold_timer: DelayedCall | None = None
-        self._age_timer: DelayedCall | None = None
+        self._delayed: list[Request] = []  # Resent when `_backoff_timer` fires.
+        self._backoff_timer: DelayedCall | None = None
+        self._timeout_timer: DelayedCall | None = None
 
     # Public interface
 
@@ -150,18 +157,18 @@ class Session:
         seq, outstanding = self._next_seq, self._outstanding
         oldest = next(iter(outstanding)) if outstanding else seq
         if seq - oldest >= OUTSTANDING_MAX:
-            raise WindowFullError(f"{len(outstanding)} requests are unanswered, the oldest is {oldest}")
+            raise WindowFullError(f"request window is full: {len(outstanding)} pending, oldest seq {oldest}")
         now_ns = self._now_ns()
         request = Request(self.client, seq, op, now_ns if started_ns is None else started_ns, on_done)
         self._next_seq = seq + 1
         outstanding[seq] = request
         connection = self._pool.current
-        if self._unsent or connection is None or not self._send(connection, request, oldest, now_ns):
+        if self._unsent or connection is None or not self._try_send(connection, request, oldest, now_ns):
             self._unsent.append(request)
             if connection is None:
-                self._pool.look_for_leader()
-        if self._age_timer is None:
-            self._age_timer = self._reactor.callLater(self._age_check_s(), self._check_ages)
+                self._pool.discover_leader()
+        if self._timeout_timer is None:
+            self._timeout_timer = self._reactor.callLater(self._next_check_delay_s(), self._check_timeouts)
         return request
 
     def call(self, op: Any) -> "Deferred[Request]":
@@ -180,24 +187,24 @@ class Session:
     def close(self) -> None:
         """Fail all pending requests and remove the session from its pool. It cannot be used afterward."""
         self._is_closed = True
-        self.end_all("closed", "the client was closed")
-        self._pool.forget(self)
+        self.fail_all("closed", "the client was closed")
+        self._pool.remove_session(self)
 
     # Called by the pool
 
-    def belong_to(self, user: int) -> None:
+    def bind_user(self, user_id: int) -> None:
         """Embed `user_id` in the client ID, or expire the session if it has already been used under another user."""
-        if user_of(self.client) == user:
+        if extract_user_id(self.client) == user_id:
             return
-        if self.birth is None and not any(request.attempts for request in self._outstanding.values()):
-            self.client = session_id(user, self.client)
+        if self.session_start is None and not any(request.attempts for request in self._outstanding.values()):
+            self.client = make_session_id(user_id, self.client)
             for request in self._outstanding.values():
                 request.client = self.client
         else:
             self.is_expired = True
-            self.end_all("expired", "the nodes take us for another user than before")
+            self.fail_all("expired", "the authenticated user has changed")
 
-    def pump(self) -> None:
+    def send_pending(self) -> None:
         """Send queued requests as far as the window allows, or start leader discovery if there is no connection."""
         unsent = self._unsent
         while unsent and unsent[0].outcome is not None:
@@ -206,42 +213,44 @@ class Session:
             return
         connection = self._pool.current
         if connection is None:
-            self._pool.look_for_leader()
+            self._pool.discover_leader()
             return
         now_ns = self._now_ns()
         while unsent:
             request = unsent[0]
-            if request.outcome is None and not self._send(connection, request, next(iter(self._outstanding)), now_ns):
+            if request.outcome is None and not self._try_send(
+                connection, request, next(iter(self._outstanding)), now_ns
+            ):
                 return
             unsent.popleft()
 
-    def waits_since_ns(self, connection: NodeConnection) -> int | None:
+    def get_oldest_pending_ns(self, connection: NodeConnection) -> int | None:
         """Return the send time of the oldest request in flight on `connection`, or None if there is none."""
-        sent_ns = (request.sent_ns for request in self._outstanding.values() if request.via is connection)
+        sent_ns = (request.sent_ns for request in self._outstanding.values() if request.connection is connection)
         return min(sent_ns, default=None)
 
     def on_lost(self, connection: NodeConnection) -> None:
         """Mark the requests in flight on `connection` as in doubt and requeue them."""
-        again = [request for request in self._outstanding.values() if request.via is connection]
-        for request in again:
-            request.via = None
+        in_flight = [request for request in self._outstanding.values() if request.connection is connection]
+        for request in in_flight:
+            request.connection = None
             request.in_doubt = True
-            self._put_back(request)
+            self._requeue(request)
 
-    def end_all(self, reason: str, text: str) -> None:
+    def fail_all(self, reason: str, text: str) -> None:
         """Complete every pending request as `REFUSED`, or as `UNKNOWN` if it may have been applied."""
-        for timer in (self._hold_timer, self._age_timer):
+        for timer in (self._backoff_timer, self._timeout_timer):
             if timer is not None:
                 timer.cancel()
-        self._hold_timer = self._age_timer = None
+        self._backoff_timer = self._timeout_timer = None
         self._unsent.clear()
-        self._held.clear()
+        self._delayed.clear()
         for request in list(self._outstanding.values()):  # Do this last, because callbacks may submit requests.
-            self._end_without_answer(request, reason, text)
+            self._fail(request, reason, text)
 
     # Replies
 
-    def end(self, seq: int, result: Any, outcome: Outcome = OK) -> None:
+    def end_position(self, seq: int, result: Any, outcome: Outcome = OK) -> None:
         """Complete request `seq` and invoke its callback. A result from any attempt is accepted.
 
         Raises:
@@ -249,11 +258,11 @@ class Session:
         """
         request = self._outstanding.get(seq)
         if request is None or (outcome == OK and not request.attempts):  # An unsent request cannot have a result.
-            self.strays += 1
+            self.stray_replies += 1
             return
         if type(request.op) is tuple and outcome == OK:
-            assert type(request.command) is Series
-            result = request.command.ops.results(result)
+            assert type(request.command) is OpBatch
+            result = request.command.ops.expand_results(result)
         del self._outstanding[seq]
         request.outcome, request.result = outcome, result
         request.finished_ns = self._now_ns()
@@ -261,120 +270,130 @@ class Session:
             request.on_done(request)
         except Exception:
             # A faulty callback must not affect the connection or other requests.
-            _log.failure("the callback of request {seq} failed", seq=seq)
+            _log.failure("callback failed for request {seq}", seq=seq)
         if self._unsent:
-            self.pump()  # The window may have advanced.
+            self.send_pending()  # The window may have advanced.
 
-    def on_reply(self, connection: NodeConnection, reply: Refused | Redirect | NoLeader | Unknown) -> bool:
+    def on_reply(
+        self, connection: NodeConnection, reply: RequestRejected | Redirect | NoLeader | OutcomeUnknown
+    ) -> bool:
         """Handle a reply without a result, and return whether it matched an attempt in flight on `connection`."""
         request = self._outstanding.get(reply.seq)
-        if request is None or request.via is not connection:
-            self.strays += 1
+        if request is None or request.connection is not connection:
+            self.stray_replies += 1
             return False
-        request.via = None
-        if isinstance(reply, Refused):
-            self._on_refused(request, reply)
+        request.connection = None
+        if isinstance(reply, RequestRejected):
+            self._on_rejected(request, reply)
             return True
-        if isinstance(reply, Unknown):
+        if isinstance(reply, OutcomeUnknown):
             request.in_doubt = True
-        self._put_back(request)
+        self._requeue(request)
         return True
 
     # Internals
 
-    def _send(self, connection: NodeConnection, request: Request, oldest: int, now_ns: int) -> bool:
+    def _try_send(self, connection: NodeConnection, request: Request, oldest: int, now_ns: int) -> bool:
         """Send one attempt, or return False if the connection is paused or the window is full.
 
         `oldest` is the lowest pending sequence number. A batch is sent only when it is the oldest request.
         """
         seq, op = request.seq, request.op
-        is_series = type(op) is tuple
-        if connection.is_paused or seq >= oldest + (1 if is_series else connection.window):
+        is_batch = type(op) is tuple
+        if connection.is_paused or seq >= oldest + (1 if is_batch else connection.window):
             return False
         command = request.command
-        if command is None and connection.takes_reads and not is_series and self._pool.codec.is_read(op):
-            connection.ask(Read(self.client, seq, op))
+        if command is None and connection.supports_read_index and not is_batch and self._pool.codec.is_read(op):
+            connection.send_read(ReadRequest(self.client, seq, op))
             request.attempts += 1
             request.sent_ns = now_ns
-            request.via = connection
+            request.connection = connection
             return True
         if command is None:
-            if self.birth is None:
-                self.birth = connection.birth
-            if is_series:
-                command = Series(self.client, self.birth, seq, oldest, self._pool.codec.packed(op))
+            if self.session_start is None:
+                self.session_start = connection.applied_slot
+            if is_batch:
+                command = OpBatch(self.client, self.session_start, seq, oldest, self._pool.codec.pack_batch(op))
             else:
-                command = Command(self.client, self.birth, seq, oldest, op)
+                command = Command(self.client, self.session_start, seq, oldest, op)
             request.command = command
         request.attempts += 1
         request.sent_ns = now_ns
-        request.via = connection
+        request.connection = connection
         connection.send(command)
         return True
 
-    def _put_back(self, request: Request) -> None:
+    def _requeue(self, request: Request) -> None:
         """Queue a request for resending in sequence order, because later requests may be waiting for it."""
-        insort(self._unsent, request, key=_seq_of)
+        insort(self._unsent, request, key=_get_seq)
 
-    def _on_refused(self, request: Request, reply: Refused) -> None:
+    def _on_rejected(self, request: Request, reply: RequestRejected) -> None:
         if reply.reason == "expired":
             self.is_expired = True
-        if reply.reason in FINAL_REFUSALS:
-            self._end_without_answer(request, reply.reason, reply.text)
+        if reply.reason in FINAL_REJECTIONS:
+            self._fail(request, reply.reason, reply.text)
             return
-        request.holds += 1
-        request.reason, request.text = reply.reason, visible(reply.text)  # Reported if the request times out.
-        self._held.append(request)
-        if self._hold_timer is None:
-            patience = self._patience
-            pause_s = min(patience.pause_max_s, patience.pause_min_s * patience.pause_growth**request.holds)
-            self._hold_timer = self._reactor.callLater(pause_s * self._rng.uniform(0.5, 1), self._send_held)
+        request.backoff_count += 1
+        request.reason, request.text = (
+            reply.reason,
+            escape_control_chars(reply.text),
+        )  # Reported if the request times out.
+        self._delayed.append(request)
+        if self._backoff_timer is None:
+            timeouts = self._timeouts
+            backoff_s = min(
+                timeouts.backoff_max_s, timeouts.backoff_min_s * timeouts.backoff_factor**request.backoff_count
+            )
+            self._backoff_timer = self._reactor.callLater(backoff_s * self._rng.uniform(0.5, 1), self._send_delayed)
 
-    def _send_held(self) -> None:
-        self._hold_timer = None
-        for request in self._held:
-            self._put_back(request)
-        self._held.clear()
-        self.pump()
+    def _send_delayed(self) -> None:
+        self._backoff_timer = None
+        for request in self._delayed:
+            self._requeue(request)
+        self._delayed.clear()
+        self.send_pending()
 
-    def _check_ages(self) -> None:
+    def _check_timeouts(self) -> None:
         """Fail timed-out requests, and resend those that appear to have been lost on an active connection."""
-        self._age_timer = None
+        self._timeout_timer = None
         now_ns = self._now_ns()
-        patience = self._patience
-        request_ns = int(patience.request_s * NS)
-        resend_ns = int(patience.read_s * RESEND_FACTOR * NS)
+        timeouts = self._timeouts
+        request_ns = int(timeouts.request_s * NS_PER_S)
+        resend_ns = int(timeouts.read_s * RESEND_FACTOR * NS_PER_S)
         for request in list(self._outstanding.values()):
             if now_ns - request.started_ns >= request_ns:
                 text = (
-                    request.text or self._pool.troubles_since(request.started_ns) or self._pool.trouble or "no answer"
+                    request.text
+                    or self._pool.format_errors_since(request.started_ns)
+                    or self._pool.last_error
+                    or "no reply"
                 )
                 reason = request.reason or "timeout"
-                self._end_without_answer(request, reason, f"no answer within {patience.request_s:g} s ({text})")
+                self._fail(request, reason, f"no reply within {timeouts.request_s:g} s ({text})")
             elif (
-                request.via is not None
+                request.connection is not None
                 and now_ns - request.sent_ns >= resend_ns * request.attempts
-                and not request.via.is_reassuring
+                and not request.connection.is_node_busy
             ):
-                request.via = None
+                request.connection = None
                 request.in_doubt = True
-                self._put_back(request)
-        self.pump()
-        if self._outstanding and self._age_timer is None:
-            self._age_timer = self._reactor.callLater(self._age_check_s(), self._check_ages)
+                self._requeue(request)
+        self.send_pending()
+        if self._outstanding and self._timeout_timer is None:
+            self._timeout_timer = self._reactor.callLater(self._next_check_delay_s(), self._check_timeouts)
 
-    def _age_check_s(self) -> float:
+    def _next_check_delay_s(self) -> float:
         """Return the time until the oldest request times out, capped at the read timeout to allow for resends."""
-        check_s = self._patience.read_s
+        delay_s = self._timeouts.read_s
         oldest = next(iter(self._outstanding.values()), None)
         if oldest is not None:
-            left_s = self._patience.request_s - (self._now_ns() - oldest.started_ns) / NS
-            check_s = max(0.001, min(check_s, left_s))
-        return check_s
+            remaining_s = self._timeouts.request_s - (self._now_ns() - oldest.started_ns) / NS_PER_S
+            delay_s = max(0.001, min(delay_s, remaining_s))
+        return delay_s
 
-    def _end_without_answer(self, request: Request, reason: str, text: str) -> None:
+    def _fail(self, request: Request, reason: str, text: str) -> None:
         if request.outcome is not None:
             return
-        request.reason, request.text = reason, visible(text)
-        is_open = request.command is not None and (request.in_doubt or request.via is not None)
-        self.end(request.seq, None, UNKNOWN if is_open else REFUSED)
+        request.reason, request.text = reason, escape_control_chars(text)
+        may_be_applied = request.command is not None and (request.in_doubt or request.connection is not None)
+        self.end_position(request.seq, None, UNKNOWN if may_be_applied else REFUSED)

@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred
 from paxos_twisted_client.pool import Pool
 
 
-async def follow(pool: Pool, topic: str, start: int) -> AsyncIterator[tuple[int, Any]]:
+async def iter_events(pool: Pool, topic: str, start: int) -> AsyncIterator[tuple[int, Any]]:
     """Iterate over a topic indefinitely, fetching more events only after the previous ones are consumed.
 
     Args:
@@ -23,23 +23,23 @@ async def follow(pool: Pool, topic: str, start: int) -> AsyncIterator[tuple[int,
         ValueError: The pool is already subscribed to the topic.
     """
     while True:
-        if topic in pool.feeds:
-            raise ValueError(f"this client follows {topic!r} already; open another one")
-        first, events = await _next(pool, topic, start)
+        if topic in pool.subscriptions:
+            raise ValueError(f"already subscribed to {topic!r}; open another client for a second subscription")
+        first, events = await _fetch_events(pool, topic, start)
         for position, event in enumerate(events, first):
             yield position, event
         start = first + len(events)
 
 
-async def _next(pool: Pool, topic: str, start: int) -> tuple[int, Sequence[Any]]:
-    some: Deferred[tuple[int, Sequence[Any]]] = Deferred()
+async def _fetch_events(pool: Pool, topic: str, start: int) -> tuple[int, Sequence[Any]]:
+    received: Deferred[tuple[int, Sequence[Any]]] = Deferred()
 
-    def take(first: int, events: Sequence[Any]) -> None:
-        if events and not some.called:
-            some.callback((first, events))
+    def on_events(first: int, events: Sequence[Any]) -> None:
+        if events and not received.called:
+            received.callback((first, events))
 
-    feed = pool.follow(topic, start, take)
+    subscription = pool.subscribe(topic, start, on_events)
     try:
-        return await some
+        return await received
     finally:
-        feed.close()
+        subscription.close()

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
-class Patience:
+class Timeouts:
     """A client's timeouts and retry backoff, in seconds."""
 
     dial_s: float = 0.5
@@ -15,11 +15,11 @@ class Patience:
     """The maximum time that writes may stay blocked on a node that sends nothing."""
     request_s: float = 10.0
     """The time limit for a request, including all retries."""
-    pause_min_s: float = 0.010
+    backoff_min_s: float = 0.010
     """The initial delay between leader discovery rounds. An election takes a small multiple of this."""
-    pause_max_s: float = 0.200
+    backoff_max_s: float = 0.200
     """The maximum delay between leader discovery rounds."""
-    pause_growth: float = 1.5
+    backoff_factor: float = 1.5
     """The multiplier for successive delays. At 1.5, backoff prolongs an outage by at most about half."""
 
     def __post_init__(self) -> None:
@@ -27,5 +27,5 @@ class Patience:
         assert self.read_s > 0
         assert self.write_s > 0
         assert self.request_s > 0
-        assert 0 < self.pause_min_s <= self.pause_max_s
-        assert self.pause_growth > 1
+        assert 0 < self.backoff_min_s <= self.backoff_max_s
+        assert self.backoff_factor > 1

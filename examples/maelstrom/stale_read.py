@@ -9,11 +9,11 @@ Node n1 handles all writes and replicates them asynchronously, but every node se
 import json
 import sys
 
-me, nodes, data = "", [], {}
+node_id, nodes, data = "", [], {}
 
 
 def send(dest, **body):
-    print(json.dumps({"src": me, "dest": dest, "body": body}), flush=True)
+    print(json.dumps({"src": node_id, "dest": dest, "body": body}), flush=True)
 
 
 def write(key, value):
@@ -22,7 +22,7 @@ def write(key, value):
         send(node, type="copy", key=key, value=value)
 
 
-def answer(body):
+def handle_request(body):
     match body["type"]:
         case "read" if body["key"] in data:
             return {"type": "read_ok", "value": data[body["key"]]}
@@ -39,13 +39,13 @@ for line in sys.stdin:
     message = json.loads(line)
     src, body = message["src"], message["body"]
     if body["type"] == "init":
-        me, nodes = body["node_id"], body["node_ids"]
+        node_id, nodes = body["node_id"], body["node_ids"]
         send(src, type="init_ok", in_reply_to=body["msg_id"])
     elif body["type"] == "copy":
         data[body["key"]] = body["value"]
-    elif body["type"] in ("write", "cas") and me != nodes[0]:
+    elif body["type"] in ("write", "cas") and node_id != nodes[0]:
         send(nodes[0], type="forward", client=src, request=body)
     else:
         if body["type"] == "forward":
             src, body = body["client"], body["request"]
-        send(src, **answer(body), in_reply_to=body["msg_id"])
+        send(src, **handle_request(body), in_reply_to=body["msg_id"])

@@ -13,10 +13,10 @@ from paxos_twisted.checker.failover.model import Event
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config
-from paxos_twisted.observability.trace_types import Line
+from paxos_twisted.observability.trace_types import TraceLine
 from paxos_twisted.security.identity import Identity
 from paxos_twisted.transport.interfaces import Clock, Endpoint
-from paxos_twisted_lab.faults import Blow, Fault
+from paxos_twisted_lab.faults import Fault, InjectedFault
 
 Value = TypeVar("Value")
 
@@ -25,11 +25,11 @@ class ClusterError(Exception):
     """A cluster operation failed or timed out. The message is suitable for display."""
 
 
-class Cannot(ClusterError):
+class UnsupportedFaultError(ClusterError):
     """The backend does not support the requested fault. This does not indicate a bug in the cluster."""
 
 
-class World(Protocol):
+class Backend(Protocol):
     """A cluster under test. Its coroutine methods raise `ClusterError` on failure or timeout."""
 
     config: Config
@@ -47,7 +47,7 @@ class World(Protocol):
         """Return the current time on the clock used for all recorded timestamps."""
         ...
 
-    def crowd(self) -> float:
+    def load_factor(self) -> float:
         """Return the factor by which to scale timeouts to allow for a busy host."""
         ...
 
@@ -55,39 +55,39 @@ class World(Protocol):
         """Return a client endpoint for a node's address."""
         ...
 
-    async def up(self, *nodes: NodeId) -> None:
+    async def start_nodes(self, *nodes: NodeId) -> None:
         """Start the given nodes (all by default), and wait until they are ready."""
         ...
 
-    async def status(self) -> Statuses:
+    async def fetch_statuses(self) -> Statuses:
         """Return each node's status, or the error that prevented fetching it."""
         ...
 
-    async def events(self) -> tuple[Event, ...]:
+    async def fetch_events(self) -> tuple[Event, ...]:
         """Return the connection and leadership events of the running nodes, with times on the `now_ns` clock."""
         ...
 
-    async def lines(self) -> Sequence[Line]:
+    async def fetch_trace(self) -> Sequence[TraceLine]:
         """Return the trace lines produced since the previous call, with times on the `now_ns` clock."""
         ...
 
-    async def film(self) -> str:
+    async def export_recording(self) -> str:
         """Return an HTML page that replays recent activity, or "" if no recording is available."""
         ...
 
-    def cannot(self, fault: Fault) -> str:
+    def unsupported_reason(self, fault: Fault) -> str:
         """Return why this backend cannot inject `fault`, or "" if it can."""
         ...
 
-    async def strike(self, fault: Fault) -> Blow:
+    async def inject(self, fault: Fault) -> InjectedFault:
         """Inject a fault, and return a record of when it took effect."""
         ...
 
-    async def mend(self, blow: Blow) -> None:
+    async def heal(self, injected: InjectedFault) -> None:
         """Undo a fault, and wait until any restarted nodes are ready."""
         ...
 
-    async def restored(self) -> tuple[str, str] | None:
+    async def back_up_and_restore(self) -> tuple[str, str] | None:
         """Take a backup and restore it into a second cluster.
 
         Returns:
@@ -96,15 +96,15 @@ class World(Protocol):
         """
         ...
 
-    def facts(self) -> Mapping[str, str]:
+    def describe_environment(self) -> Mapping[str, str]:
         """Return version and host information for reports."""
         ...
 
     @property
-    def folder(self) -> Path:
+    def directory(self) -> Path:
         """The directory for histories, logs and reports."""
         ...
 
-    def play(self, story: Callable[[], Awaitable[Value]]) -> Value:
+    def run(self, script: Callable[[], Awaitable[Value]]) -> Value:
         """Run the event loop until `script` completes, and return its result."""
         ...

@@ -14,7 +14,7 @@ from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.checker.explain import explain
 from paxos_twisted.checker.history import History, write_history
 from paxos_twisted.checker.verdict import Outcome
-from paxos_twisted.cli.check_history import check_recorded
+from paxos_twisted.cli.check_history import check_loaded_history
 
 BUDGET_STEPS: Final = 2_000_000
 """Step budget per window. It allows a few seconds, while a typical window takes milliseconds."""
@@ -28,11 +28,11 @@ class WindowVerdict(NamedTuple):
 
     outcome: Outcome
     operations: int
-    text: list[str]
+    explanation: list[str]
     """Lines that explain the outcome, or an empty list if the check passed."""
 
 
-class Judge:
+class WindowedChecker:
     """A linearizability checker for consecutive windows of a history.
 
     If the application's model can infer the state from reads, each window is prefixed with the final reads of the
@@ -44,41 +44,45 @@ class Judge:
         self.checked = 0
         """Total number of operations checked."""
         self._app = APPLICATIONS[application]
-        self._is_known = is_new
-        self._before: list[AnyOperation] = []
+        self._starts_empty = is_new
+        self._prefix: list[AnyOperation] = []
 
-    def check(self, history: AnyHistory, readings: Sequence[AnyOperation]) -> WindowVerdict:
+    def check(self, history: AnyHistory, final_reads: Sequence[AnyOperation]) -> WindowVerdict:
         """Check a window that ends with `final_reads`, which must cover the whole state."""
-        rules = self._app.rules(fresh=self._is_known)
-        whole = self._with_before(history)
-        verdict = check_recorded(rules, whole, BUDGET_STEPS)
+        model = self._app.make_model(fresh=self._starts_empty)
+        combined = self._prepend_prefix(history)
+        verdict = check_loaded_history(model, combined, BUDGET_STEPS)
         self.checked += len(history.operations)
-        self._is_known &= not rules.learns
+        self._starts_empty &= not model.infers_initial_state
         if verdict.outcome is not Outcome.VIOLATION:
-            self._before = list(readings if rules.learns else whole.operations)
-        text = [] if verdict.outcome is Outcome.OK else explain(verdict, whole, rules)
-        return WindowVerdict(verdict.outcome, len(history.operations), text)
+            self._prefix = list(final_reads if model.infers_initial_state else combined.operations)
+        explanation = [] if verdict.outcome is Outcome.OK else explain(verdict, combined, model)
+        return WindowVerdict(verdict.outcome, len(history.operations), explanation)
 
-    def keep_evidence(self, folder: Path, history: AnyHistory) -> None:
+    def save_history(self, directory: Path, history: AnyHistory) -> None:
         """Save a window and its prefix, to be rechecked with `paxosctl check-history --initial-state any`."""
-        lines = write_history(self._with_before(history), self._app.rules())
-        (folder / "history.jsonl").write_bytes(b"".join(lines))
+        lines = write_history(self._prepend_prefix(history), self._app.make_model())
+        (directory / "history.jsonl").write_bytes(b"".join(lines))
 
-    def _with_before(self, history: AnyHistory) -> AnyHistory:
+    def _prepend_prefix(self, history: AnyHistory) -> AnyHistory:
         """Return the window preceded by the operations carried over from earlier windows."""
-        whole: AnyHistory = History()
-        append(whole, [*self._before, *history.operations])
-        return whole
+        combined: AnyHistory = History()
+        append_operations(combined, [*self._prefix, *history.operations])
+        return combined
 
 
-def append(whole: AnyHistory, operations: Sequence[AnyOperation]) -> None:
+def append_operations(target: AnyHistory, operations: Sequence[AnyOperation]) -> None:
     """Copy operations into `target`. Recording all invocations first keeps simultaneous events concurrent."""
-    for one in operations:
-        whole.invoke(one.process, one.client, one.seq, one.op, one.call)
-    for one in operations:
-        if one.outcome == "ok":
-            whole.ok(one.process, one.client, one.seq, one.result, one.end or 0)
-        elif one.outcome == "fail":
-            whole.fail(one.process, one.client, one.seq, one.reason, one.end or 0)
-        elif one.outcome == "unknown":
-            whole.unknown(one.process, one.client, one.seq, one.reason, one.end or 0)
+    for operation in operations:
+        target.invoke(operation.process, operation.client, operation.seq, operation.op, operation.call)
+    for operation in operations:
+        if operation.outcome == "ok":
+            target.ok(operation.process, operation.client, operation.seq, operation.result, operation.end_position or 0)
+        elif operation.outcome == "fail":
+            target.fail(
+                operation.process, operation.client, operation.seq, operation.reason, operation.end_position or 0
+            )
+        elif operation.outcome == "unknown":
+            target.unknown(
+                operation.process, operation.client, operation.seq, operation.reason, operation.end_position or 0
+            )

@@ -13,19 +13,19 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from paxos_twisted.common.address import Address, connect
-from paxos_twisted.common.principal import Stranger
-from paxos_twisted.common.sanitize import all_visible, visible
+from paxos_twisted.common.principal import AuthenticationError
+from paxos_twisted.common.sanitize import escape_control_chars, escape_strings
 from paxos_twisted.common.types import NO_NODE, NO_ROUND, NO_SLOT, NodeId
 from paxos_twisted.config.config import Config
-from paxos_twisted.observability.recording_segment import Reels
-from paxos_twisted.observability.trace_types import Story
-from paxos_twisted.protocol.command import Seat
-from paxos_twisted.security.identity import Identity, IdentityError, my_identity, why_not
+from paxos_twisted.observability.recording_segment import RecordingUpdate
+from paxos_twisted.observability.trace_types import TraceBatch
+from paxos_twisted.protocol.command import MemberInfo
+from paxos_twisted.security.identity import Identity, IdentityError, describe_tls_error, load_client_identity
 
 TIMEOUT_S: Final = 2.0
 """Default request timeout. A healthy node responds within milliseconds; a paused node never does."""
 
-ANSWER_BYTES_MAX: Final = 16 * 1024 * 1024
+RESPONSE_BYTES_MAX: Final = 16 * 1024 * 1024
 """Maximum number of bytes read from a non-streaming response."""
 
 Value = TypeVar("Value")
@@ -34,23 +34,23 @@ Value = TypeVar("Value")
 class NodeError(Exception):
     """An admin request failed. Control characters in the message are escaped."""
 
-    def __init__(self, text: str) -> None:
-        super().__init__(visible(text))
+    def __init__(self, message: str) -> None:
+        super().__init__(escape_control_chars(message))
 
 
-class NodeUnreachable(NodeError):
+class NodeUnreachableError(NodeError):
     """The connection to the node failed or timed out."""
 
 
-class NobodyListens(NodeUnreachable):
+class NodeNotListeningError(NodeUnreachableError):
     """The connection was refused: the node is down or has not opened its port yet."""
 
 
-class NodeRefused(NodeError):
+class NodeRejectedError(NodeError):
     """The node responded with an HTTP error status."""
 
-    def __init__(self, text: str, code: int) -> None:
-        super().__init__(text)
+    def __init__(self, message: str, code: int) -> None:
+        super().__init__(message)
         self.code = code
         """The HTTP status code."""
 
@@ -63,7 +63,7 @@ class PeerStatus(msgspec.Struct, frozen=True):
     rtt_ms: float | None = None
     adu: int = NO_SLOT
     dropped: int = 0
-    trouble: str = ""
+    error: str = ""
     """The reason the peer is disconnected, or ""."""
 
 
@@ -81,10 +81,10 @@ class SnapshotStatus(msgspec.Struct, frozen=True):
     """The latest durable snapshot."""
 
     slot: int
-    pieces: int = 0
+    chunks: int = 0
 
 
-class Commands(msgspec.Struct, frozen=True):
+class SlotCounts(msgspec.Struct, frozen=True):
     """Applied slots, counted by outcome."""
 
     applied: int = 0
@@ -109,7 +109,7 @@ class StateHash(msgspec.Struct, frozen=True):
     digest: str = ""
 
 
-class Happening(msgspec.Struct, frozen=True, omit_defaults=True):
+class NodeEvent(msgspec.Struct, frozen=True, omit_defaults=True):
     """An entry in the /events response; see `event_log.py`."""
 
     time_ns: int
@@ -126,16 +126,16 @@ class MemberStatus(msgspec.Struct, frozen=True):
     node: int
     address: str
     http: str = ""
-    identity: str = ""
+    storage_id: str = ""
     """The random ID of the member's data directory."""
 
     @property
-    def seat(self) -> Seat:
+    def member_info(self) -> MemberInfo:
         """This member in the form used by reconfiguration commands."""
-        return Seat(NodeId(self.node), self.address, self.http, self.identity)
+        return MemberInfo(NodeId(self.node), self.address, self.http, self.storage_id)
 
 
-NO_SOURCE: Final = "none of the nodes that it knows serves clients"
+NO_SOURCE_ERROR: Final = "no known node is serving clients"
 """The value of `LearnerStatus.error` when a learner has no node to replicate from."""
 
 
@@ -144,7 +144,7 @@ class LearnerStatus(msgspec.Struct, frozen=True):
 
     applied: int = NO_SLOT
     is_caught_up: bool = False
-    trouble: str = ""
+    error: str = ""
     """The reason the learner is not making progress, or ""."""
 
 
@@ -175,7 +175,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     disk: DiskStatus = DiskStatus()
     snapshot: SnapshotStatus | None = None
     sessions: int = 0
-    commands: Commands = Commands()
+    commands: SlotCounts = SlotCounts()
     commits: dict[str, int] = {}
     """Committed instances by commit path (EPaxos only)."""
     clients: int = 0
@@ -183,7 +183,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     state_hash: StateHash = StateHash()
     faults: list[str] | None = None
     findings: list[str] = []
-    identity: str = ""
+    storage_id: str = ""
     """The random ID of the node's data directory."""
     epoch: int = 0
     """The membership epoch, which every reconfiguration increments."""
@@ -193,10 +193,10 @@ class NodeStatus(msgspec.Struct, frozen=True):
     """The highest format version that this node supports."""
     settings: str = ""
     """The digest of the cluster-wide settings, excluding the membership."""
-    rescue: str = ""
+    recovery_id: str = ""
     """The timestamp and nonce of the last forced recovery, or "" if there was none."""
     members: list[MemberStatus] = []
-    later_members: list[MemberStatus] = []
+    last_known_members: list[MemberStatus] = []
     """The latest membership known to a removed node, if it has changed again since the removal."""
     since_ms: dict[str, int] = {}
     """The Unix time at which this node first saw each member, by node ID."""
@@ -209,20 +209,20 @@ class NodeStatus(msgspec.Struct, frozen=True):
         return self.role == "starting"
 
     @property
-    def seats(self) -> tuple[Seat, ...]:
+    def member_infos(self) -> tuple[MemberInfo, ...]:
         """The members in the form used by reconfiguration commands."""
-        return tuple(one.seat for one in self.members)
+        return tuple(member.member_info for member in self.members)
 
 
-class _EventsPage(msgspec.Struct, frozen=True):
-    events: list[Happening]
+class _EventsResponse(msgspec.Struct, frozen=True):
+    events: list[NodeEvent]
 
 
-class _ClockPage(msgspec.Struct, frozen=True):
+class _ClockResponse(msgspec.Struct, frozen=True):
     unix_ns: int
 
 
-class NodeApi:
+class AdminClient:
     """Client for the HTTP endpoints of one node.
 
     Each call opens a new connection. Methods raise `NodeError` if the node is unreachable, rejects the request or
@@ -244,7 +244,7 @@ class NodeApi:
         self.timeout_s = timeout_s
         """The timeout for each socket operation."""
 
-    def with_timeout(self, timeout_s: float) -> "NodeApi":
+    def with_timeout(self, timeout_s: float) -> "AdminClient":
         """Return a copy of this client with a different timeout."""
         api = copy(self)
         api.timeout_s = timeout_s
@@ -252,15 +252,15 @@ class NodeApi:
 
     def status(self) -> NodeStatus:
         """Fetch the node's status and verify its node ID."""
-        status = self._decoded("/status", NodeStatus)
+        status = self._get_json("/status", NodeStatus)
         if status.node != self.node:
-            raise NodeError(f"node {status.node} of cluster {status.cluster} answers at {self.address}")
+            raise NodeError(f"unexpected node at {self.address}: node {status.node} of cluster {status.cluster}")
         return status
 
-    def not_ready(self) -> str | None:
+    def readiness_error(self) -> str | None:
         """Return the reason the node is unready or unreachable, or None if it is ready."""
         try:
-            self.page("/readyz")
+            self.get("/readyz")
         except NodeError as error:
             return str(error)
         return None
@@ -270,143 +270,147 @@ class NodeApi:
 
         This is much cheaper for the node than `status`, but fails unless the node is serving clients.
         """
-        return self._decoded("/members", list[MemberStatus])
+        return self._get_json("/members", list[MemberStatus])
 
-    def events(self) -> list[Happening]:
+    def events(self) -> list[NodeEvent]:
         """Fetch recent leadership and connection events, oldest first."""
-        return self._decoded("/events", _EventsPage).events
+        return self._get_json("/events", _EventsResponse).events
 
     def clock_ns(self) -> int:
         """Fetch the node's Unix time in nanoseconds."""
-        return self._decoded("/clock", _ClockPage).unix_ns
+        return self._get_json("/clock", _ClockResponse).unix_ns
 
-    def story(self, before: Story) -> Story:
+    def poll_trace(self, previous: TraceBatch) -> TraceBatch:
         """Fetch the trace lines recorded since the `previous` response."""
-        return msgspec.convert(self.order("watch", {"watch": before.watch, "told": before.told}), Story)
+        return msgspec.convert(
+            self.post("watch", {"watch": previous.stream_id, "told": previous.total_lines}), TraceBatch
+        )
 
-    def reels(self) -> Reels:
+    def recent_segments(self) -> RecordingUpdate:
         """Fetch the flight recorder's most recent messages and client requests."""
-        return self._decoded("/reels", Reels)
+        return self._get_json("/reels", RecordingUpdate)
 
-    def minute(self) -> Reels:
+    def last_minute_segments(self) -> RecordingUpdate:
         """Fetch the flight recorder's last minute. Busy periods are sampled."""
-        return self._decoded("/reels?minute=1", Reels)
+        return self._get_json("/reels?minute=1", RecordingUpdate)
 
     def metrics(self) -> str:
         """Fetch the metrics in the Prometheus text format."""
-        return visible(self.page("/metrics").decode(errors="replace"), keep="\n")
+        return escape_control_chars(self.get("/metrics").decode(errors="replace"), keep="\n")
 
-    def order(self, name: str, body: Mapping[str, Any]) -> Any:
+    def post(self, name: str, body: Mapping[str, Any]) -> Any:
         """POST `body` to `/admin/<name>` and return the decoded JSON response."""
-        with self.long_order(name, body) as answer:
-            return all_visible(json.loads(answer.read(ANSWER_BYTES_MAX) or b"{}"))
+        with self.post_streaming(name, body) as response:
+            return escape_strings(json.loads(response.read(RESPONSE_BYTES_MAX) or b"{}"))
 
     @contextmanager
-    def long_order(self, name: str, body: Mapping[str, Any]) -> Iterator[http.client.HTTPResponse]:
+    def post_streaming(self, name: str, body: Mapping[str, Any]) -> Iterator[http.client.HTTPResponse]:
         """POST `body` to `/admin/<name>` and yield the response for incremental reading.
 
         Any `OSError` that escapes the `with` block is reported as a network failure, so the caller must handle disk
         errors inside the block.
         """
-        with self._answer("POST", f"/admin/{name}", msgspec.json.encode(body)) as answer:
-            yield answer
+        with self._request("POST", f"/admin/{name}", msgspec.json.encode(body)) as response:
+            yield response
 
-    def _decoded(self, path: str, kind: type[Value]) -> Value:
+    def _get_json(self, path: str, response_type: type[Value]) -> Value:
         try:
-            return msgspec.convert(all_visible(msgspec.json.decode(self.page(path))), kind)
+            return msgspec.convert(escape_strings(msgspec.json.decode(self.get(path))), response_type)
         except msgspec.DecodeError as error:
-            raise NodeError(f"{self.address} does not answer like a node: {error}") from error
+            raise NodeError(f"invalid response from {self.address}: {error}") from error
 
-    def page(self, path: str) -> bytes:
+    def get(self, path: str) -> bytes:
         """GET `path` and return the raw response body."""
-        with self._answer("GET", path) as answer:
-            return answer.read(ANSWER_BYTES_MAX)
+        with self._request("GET", path) as response:
+            return response.read(RESPONSE_BYTES_MAX)
 
     @contextmanager
-    def _answer(self, method: str, path: str, body: bytes | None = None) -> Iterator[http.client.HTTPResponse]:
+    def _request(self, method: str, path: str, body: bytes | None = None) -> Iterator[http.client.HTTPResponse]:
         """Send a request and yield a successful response, converting failures to `NodeError`."""
-        where = self.address
-        if where is None:
-            raise NodeUnreachable(f"the configuration gives node {self.node} no http address")
+        address = self.address
+        if address is None:
+            raise NodeUnreachableError(f"node {self.node} has no http address configured")
         headers = {"Content-Type": "application/json"} if body else {}
         if isinstance(self._identity, Identity) and self._identity.token:
             headers["Authorization"] = f"Bearer {self._identity.token}"
-        connection = http.client.HTTPConnection(where.host, where.port, timeout=self.timeout_s)
+        connection = http.client.HTTPConnection(address.host, address.port, timeout=self.timeout_s)
         try:
-            connection.sock = self._connected(where)
+            connection.sock = self._connect(address)
             connection.request(method, path, body, headers)
-            answer = connection.getresponse()
-            if answer.status >= 300:
-                text = answer.read(2000).decode(errors="replace").strip() or answer.reason
-                raise NodeRefused(text, answer.status)
-            yield answer
+            response = connection.getresponse()
+            if response.status >= 300:
+                message = response.read(2000).decode(errors="replace").strip() or response.reason
+                raise NodeRejectedError(message, response.status)
+            yield response
         except TimeoutError as error:
-            raise NodeUnreachable(f"{where} has not answered for {self.timeout_s:g} s") from error
+            raise NodeUnreachableError(f"{address}: timed out after {self.timeout_s:g} s") from error
         except ConnectionRefusedError as error:
-            raise NobodyListens(f"{where}: nobody listens there") from error
+            raise NodeNotListeningError(f"{address}: connection refused") from error
         except ssl.SSLError as error:
-            raise NodeUnreachable(f"{where}: {why_not(error)}") from error
-        except Stranger as error:
-            raise NodeUnreachable(f"{where}: {error}") from error
+            raise NodeUnreachableError(f"{address}: {describe_tls_error(error)}") from error
+        except AuthenticationError as error:
+            raise NodeUnreachableError(f"{address}: {error}") from error
         except (OSError, http.client.HTTPException) as error:
             reason = getattr(error, "strerror", None) or str(error) or type(error).__name__
-            raise NodeUnreachable(f"{where}: {reason}") from error
+            raise NodeUnreachableError(f"{address}: {reason}") from error
         finally:
             connection.close()
 
-    def _connected(self, where: Address) -> socket.socket:
+    def _connect(self, address: Address) -> socket.socket:
         """Connect to the node and, if TLS is enabled, verify its certificate."""
         if isinstance(self._identity, IdentityError):
             raise NodeError(str(self._identity))
-        connection = connect(where, self.timeout_s)
+        connection = connect(address, self.timeout_s)
         if self._identity is None:
             return connection
-        papers = self._identity.papers
-        encrypted = papers.dials.wrap_socket(connection)
+        credentials = self._identity.credentials
+        tls_socket = credentials.client_context.wrap_socket(connection)
         try:
-            papers.recognise_node(encrypted.getpeercert() or {}, self.node)
-        except Stranger:
-            encrypted.close()
+            credentials.verify_node(tls_socket.getpeercert() or {}, self.node)
+        except AuthenticationError:
+            tls_socket.close()
             raise
-        return encrypted
+        return tls_socket
 
 
-def who_asks(config: Config) -> Identity | IdentityError | None:
+def load_caller_identity(config: Config) -> Identity | IdentityError | None:
     """Return the current user's TLS identity, the error from loading it, or None if TLS is disabled."""
     try:
-        return my_identity(config.certs) if config.is_encrypted else None
+        return load_client_identity(config.cert_dir) if config.tls_enabled else None
     except IdentityError as error:
         return error
 
 
-def apis_of(config: Config, timeout_s: float = TIMEOUT_S, identity: Identity | None = None) -> dict[NodeId, NodeApi]:
+def make_admin_clients(
+    config: Config, timeout_s: float = TIMEOUT_S, identity: Identity | None = None
+) -> dict[NodeId, AdminClient]:
     """Create a client for each configured node. `identity` defaults to the current user's."""
-    who = identity or who_asks(config)
-    return {node.id: NodeApi(node.id, node.http, timeout_s, who) for node in config.nodes}
+    caller = identity or load_caller_identity(config)
+    return {node.id: AdminClient(node.id, node.http, timeout_s, caller) for node in config.nodes}
 
 
-def ask_all(apis: Iterable[NodeApi], question: Callable[[NodeApi], Value]) -> dict[NodeId, Value | NodeError]:
+def query_all(apis: Iterable[AdminClient], query: Callable[[AdminClient], Value]) -> dict[NodeId, Value | NodeError]:
     """Run `query` against all nodes concurrently and return each node's result or error."""
-    asked = list(apis)
+    clients = list(apis)
 
-    def ask(api: NodeApi) -> Value | NodeError:
+    def query_node(api: AdminClient) -> Value | NodeError:
         try:
-            return question(api)
+            return query(api)
         except NodeError as error:
             return error
 
-    if not asked:
+    if not clients:
         return {}
-    with ThreadPoolExecutor(len(asked), "ask") as pool:
-        return dict(zip([api.node for api in asked], pool.map(ask, asked), strict=True))
+    with ThreadPoolExecutor(len(clients), "admin-query") as pool:
+        return dict(zip([api.node for api in clients], pool.map(query_node, clients), strict=True))
 
 
-def all_statuses(apis: Mapping[NodeId, NodeApi]) -> dict[NodeId, NodeStatus | NodeError]:
+def fetch_statuses(apis: Mapping[NodeId, AdminClient]) -> dict[NodeId, NodeStatus | NodeError]:
     """Return each node's status, or the error from fetching it."""
-    return ask_all(apis.values(), NodeApi.status)
+    return query_all(apis.values(), AdminClient.status)
 
 
-def who_leads(statuses: Iterable[NodeStatus | NodeError]) -> NodeId | None:
+def find_leader(statuses: Iterable[NodeStatus | NodeError]) -> NodeId | None:
     """Return the node that claims leadership in the highest round, or None if no node claims it."""
-    leading = [status for status in statuses if isinstance(status, NodeStatus) and status.role == "leader"]
-    return NodeId(max(leading, key=lambda status: status.round).node) if leading else None
+    leaders = [status for status in statuses if isinstance(status, NodeStatus) and status.role == "leader"]
+    return NodeId(max(leaders, key=lambda status: status.round).node) if leaders else None

@@ -13,93 +13,93 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar
 import click
 from click.core import ParameterSource
 
-from paxos_twisted.apps.generator import Habits, Users
-from paxos_twisted.apps.model import Rules
+from paxos_twisted.apps.generator import OpGenerator, WorkloadProfile
+from paxos_twisted.apps.model import CheckerModel
 from paxos_twisted.apps.registry import APPLICATIONS
 
-OUR_WORDS: Final = {
-    "status": "where we are connected, and how fast it was",
-    "help": "this list",
-    "quit": "leave (also Ctrl-D)",
+BUILTIN_COMMANDS: Final = {
+    "status": "show the connection and round-trip times",
+    "help": "list the commands",
+    "quit": "exit (or press Ctrl-D)",
 }
 """Commands that manual mode provides for every application, with their help text."""
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 
-def is_of_program(context: click.Context, option: click.Parameter) -> bool:
+def is_inherited_from_env(context: click.Context, option: click.Parameter) -> bool:
     """Return whether a subcommand's option got its value from an environment variable.
 
     The subcommand must ignore such a value: the parent command has already applied it, or has applied a command-line
     value that takes precedence.
     """
-    is_of_environment = context.get_parameter_source(option.name or "") is ParameterSource.ENVIRONMENT
-    return context.parent is not None and is_of_environment
+    from_env = context.get_parameter_source(option.name or "") is ParameterSource.ENVIRONMENT
+    return context.parent is not None and from_env
 
 
-class FormError(ValueError):
+class InputError(ValueError):
     """User input is invalid. The message is suitable for display."""
 
 
-class Field(NamedTuple):
+class CliArgument(NamedTuple):
     """A positional argument of a `CliCommand`."""
 
     name: str
     """The keyword passed to `CliCommand.make_op`. Help text shows it in uppercase."""
-    question: str
+    prompt: str
     """The label used to prompt for the argument and to prefix its error messages."""
-    read: Callable[[str], Any]
+    scan: Callable[[str], Any]
     """The parser for the argument's text. It raises `ValueError` with a message that omits the label."""
-    is_piped: bool = False
+    accepts_stdin: bool = False
     """Whether a subcommand reads the argument from stdin if it is omitted. Valid only on the last required argument."""
-    is_line: bool = False
+    strip_newline: bool = False
     """Whether to remove one trailing newline from a value read from stdin."""
 
 
-class Verb(NamedTuple):
+class CliCommand(NamedTuple):
     """An application command, available both as a subcommand and in manual mode."""
 
     name: str
-    fields: tuple[Field, ...]
+    arguments: tuple[CliArgument, ...]
     """The required arguments, in order. Manual mode prompts for any that are missing."""
-    make: Callable[..., Any]
+    make_op: Callable[..., Any]
     """A function that builds the operation from keyword arguments, or raises `ValueError` if they conflict."""
     summary: str
     """The description in `--help`, with arguments in uppercase, such as "Deposit AMOUNT into ACCOUNT"."""
-    meaning: str
+    short_help: str
     """The description in manual mode's command list, such as "deposit money"."""
-    optional: tuple[Field, ...] = ()
+    optional: tuple[CliArgument, ...] = ()
     """Optional arguments that follow the required ones. Manual mode never prompts for them."""
 
     @property
     def usage(self) -> str:
         """The command's syntax, such as `history ROOM [COUNT]`."""
-        needed = (field.name.upper() for field in self.fields)
-        return " ".join([self.name, *needed, *(f"[{field.name.upper()}]" for field in self.optional)])
+        required = (argument.name.upper() for argument in self.arguments)
+        return " ".join([self.name, *required, *(f"[{argument.name.upper()}]" for argument in self.optional)])
 
 
 class Workload(Protocol):
     """An infinite source of benchmark operations."""
 
-    def next(self) -> Any:
+    def next_position(self) -> Any:
         """Generate the next operation."""
         ...
 
 
-class Drawn:
+class GeneratorWorkload:
     """The default benchmark workload, backed by the application's `OpGenerator`."""
 
-    def __init__(self, users: Users, rng: Random, client: int) -> None:
-        self._users = users
+    def __init__(self, generator: OpGenerator, rng: Random, client: int) -> None:
+        self._generator = generator
         self._rand = rng.random
-        self._habits = Habits(accounts=1000)
+        self._profile = WorkloadProfile(accounts=1000)
         self._client = client
 
-    def next(self) -> Any:
-        return self._users.draw(self._rand, self._habits, self._client)
+    def next_position(self) -> Any:
+        return self._generator.generate(self._rand, self._profile, self._client)
 
 
-class ClientSide(ABC):
+class AppCli(ABC):
     """The application-specific part of a command-line client.
 
     Subclasses must define `commands` and `format_result`. Everything else has a default.
@@ -109,40 +109,44 @@ class ClientSide(ABC):
     """The application's name in the cluster configuration."""
     unit: str = "request"
     """The singular noun for an operation in messages. Its plural is formed by appending "s"."""
-    verbs: Sequence[Verb]
+    commands: Sequence[CliCommand]
 
     @property
-    def server(self) -> str:
+    def service_name(self) -> str:
         """The name of the service in help text, such as "the bank"."""
         return f"the {self.application}"
 
     @property
     def intro(self) -> str:
         """The first line of the program's `--help`."""
-        return f"Clients of the replicated {self.application}."
+        return f"Client for the replicated {self.application}."
 
     @property
     def example(self) -> str:
         """The sample command shown when manual mode starts."""
-        return self.verbs[0].usage
+        return self.commands[0].usage
 
     @property
     def examples(self) -> Sequence[tuple[str, str]]:
         """The usage examples in `--help`, as (arguments, description) pairs."""
-        return ("", f"type {self.unit}s at a prompt"), (self.example, f"one {self.unit}"), ("--bench", "many, measured")
+        return (
+            ("", f"enter {self.unit}s at a prompt"),
+            (self.example, f"send one {self.unit}"),
+            ("--bench", "run a benchmark"),
+        )
 
     hints: str = ""
     """Extra help that manual mode prints below the command list."""
-    asked_first: Field | None = None
+    leading_argument: CliArgument | None = None
     """A numeric argument that manual mode prompts for before the command. It may also be entered on its own."""
-    asked: str = "the rest"
+    prompted_inputs: str = "the command and its arguments"
     """The inputs prompted for after an empty line, as listed in the startup banner."""
     rejected_label: str = "declined by the application"
     """The benchmark summary's description of results for which `is_rejected` is true."""
     rejected_key: str = "rejected"
     """The key under which the JSON benchmark report counts rejected operations."""
 
-    def sign_in(self, user: str) -> None:
+    def set_default_user(self, user: str) -> None:
         """Use the authenticated user as the display name, unless a name was set explicitly.
 
         Args:
@@ -176,12 +180,12 @@ class ClientSide(ABC):
         """Return whether the application rejected `op`. The benchmark counts rejections separately."""
         return self._outcome(result) == "rejected"
 
-    def did(self, op: Any, result: Any) -> bool:
+    def succeeded(self, op: Any, result: Any) -> bool:
         """Return whether `op` succeeded. If it did not, a subcommand exits with code 1."""
         return not self.is_rejected(op, result)
 
     @abstractmethod
-    def say(self, op: Any, result: Any) -> str:
+    def format_result(self, op: Any, result: Any) -> str:
         """Format a result for display.
 
         Args:
@@ -192,29 +196,29 @@ class ClientSide(ABC):
             One line, or several for a listing, with no trailing newline.
         """
 
-    def note(self, op: Any, result: Any) -> str:
+    def format_note(self, op: Any, result: Any) -> str:
         """Return a supplementary message for stderr, such as how to fetch the next page, or "" for none."""
         return ""
 
-    def raw(self, op: Any, result: Any) -> bytes | None:
+    def format_raw(self, op: Any, result: Any) -> bytes | None:
         """Return the exact bytes to write when stdout is not a terminal, or None to use `format_result`."""
         return None
 
     @cached_property
-    def _rules(self) -> Rules[Any, Any]:
-        return APPLICATIONS[self.application].rules()
+    def _model(self) -> CheckerModel[Any, Any]:
+        return APPLICATIONS[self.application].make_model()
 
-    def op_json(self, op: Any) -> dict[str, object]:
+    def op_to_json(self, op: Any) -> dict[str, object]:
         """Convert an operation to the JSON object used in histories and reports."""
-        return self._rules.write_op(op)
+        return self._model.op_to_json(op)
 
-    def result_json(self, result: Any) -> dict[str, object]:
+    def result_to_json(self, result: Any) -> dict[str, object]:
         """Convert a result to the JSON object used in histories and reports."""
-        return self._rules.write_result(result)
+        return self._model.result_to_json(result)
 
     # Options and benchmark
 
-    def verb_options(self, command: Function) -> Function:
+    def add_command_options(self, command: Function) -> Function:
         """Add application-specific options to a subcommand.
 
         Args:
@@ -226,11 +230,11 @@ class ClientSide(ABC):
         """
         return command
 
-    def bench_options(self, command: Function) -> Function:
+    def add_bench_options(self, command: Function) -> Function:
         """Decorate the top-level Click callback with application-specific benchmark options."""
         return command
 
-    def workload_of(self, given: dict[str, Any]) -> Mapping[str, Any]:
+    def pop_workload_options(self, params: dict[str, Any]) -> Mapping[str, Any]:
         """Extract and validate the options declared by `add_bench_options`.
 
         Args:
@@ -244,7 +248,7 @@ class ClientSide(ABC):
         """
         return {}
 
-    def workload(self, seed: int, process: int, options: Mapping[str, Any]) -> Workload:
+    def make_workload(self, seed: int, process: int, options: Mapping[str, Any]) -> Workload:
         """Create the workload for one benchmark client.
 
         Args:
@@ -255,15 +259,15 @@ class ClientSide(ABC):
         Returns:
             A workload that must be reproducible from these arguments on any host.
         """
-        return Drawn(APPLICATIONS[self.application].users(), Random(f"{seed}/{process}"), process)
+        return GeneratorWorkload(APPLICATIONS[self.application].make_generator(), Random(f"{seed}/{process}"), process)
 
-    def say_workload(self, options: Mapping[str, Any]) -> str:
+    def describe_workload(self, options: Mapping[str, Any]) -> str:
         """Summarize the workload options for the title of the benchmark report."""
         return ", ".join(f"{name.replace('_', ' ')} {value}" for name, value in options.items())
 
     # Prompt
 
-    def toolbar(self) -> str:
+    def format_toolbar(self) -> str:
         """Return the text to show next to the current node in the prompt's toolbar."""
         return ""
 
@@ -275,6 +279,6 @@ class ClientSide(ABC):
         return APPLICATIONS[self.application].program
 
     @property
-    def words(self) -> dict[str, str]:
+    def completions(self) -> dict[str, str]:
         """All commands available in manual mode, mapped to their help text."""
-        return {verb.name: verb.meaning for verb in self.verbs} | OUR_WORDS
+        return {command.name: command.short_help for command in self.commands} | BUILTIN_COMMANDS

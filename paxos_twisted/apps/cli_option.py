@@ -4,7 +4,7 @@ from typing import Any
 
 import click
 
-from paxos_twisted.apps.registry import APPLICATIONS, find
+from paxos_twisted.apps.registry import APPLICATIONS, find_application
 
 
 class ApplicationType(click.Choice[str]):
@@ -16,7 +16,7 @@ class ApplicationType(click.Choice[str]):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
         """Return the application's name, importing the application if it is not built in."""
         try:
-            app = find(value)
+            app = find_application(value)
         except ValueError as error:
             self.fail(str(error), param, ctx)
         return super().convert(value, param, ctx) if app is None else app.name
@@ -27,5 +27,5 @@ application_option = click.option(
     type=ApplicationType(),
     default="bank",
     show_default=True,
-    help="What the nodes run; also the path of your own: counter.py.",
+    help="Application to run, or the path to a custom one, such as counter.py.",
 )

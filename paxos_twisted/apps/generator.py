@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 
-class Habits(msgspec.Struct, frozen=True, kw_only=True):
+class WorkloadProfile(msgspec.Struct, frozen=True, kw_only=True):
     """Parameters that control a test client's behavior."""
 
     requests: int = 40
@@ -21,27 +21,27 @@ class Habits(msgspec.Struct, frozen=True, kw_only=True):
     """Number of keys (accounts, rooms or auctions) shared by all clients."""
     transfer_share: float = 0.1
     """Fraction of operations that touch multiple keys."""
-    give_up_share: float = 0.03
+    restart_share: float = 0.03
     """Probability that a client restarts with a new session instead of retrying on another node."""
-    hasty_share: float = 0.0
+    short_timeout_share: float = 0.0
     """Probability that a client abandons its requests within a second."""
-    series_share: float = 0.0
+    batch_share: float = 0.0
     """Probability that a request is an operation batch, if the application supports batches."""
-    series_length_max: int = 20
+    batch_size_max: int = 20
     """Maximum number of operations in a batch. It must be at least 2."""
     reads: bool | None = None
     """True for only reads, which bypass the log; False for only writes; None for both."""
-    takes_old: bool = False
+    allow_stale_reads: bool = False
     """Whether some clients read from any node. Some of those accept stale results, and some never write."""
-    own_share: float = 0.0
+    private_key_share: float = 0.0
     """Fraction of operations on a key that no other client uses, and that therefore cannot conflict."""
 
 
-class Users(ABC):
+class OpGenerator(ABC):
     """A source of random operations for one application."""
 
     @abstractmethod
-    def draw(self, rand: Callable[[], float], habits: Habits, client: int) -> Any:
+    def generate(self, rand: Callable[[], float], profile: WorkloadProfile, client: int) -> Any:
         """Generate one operation.
 
         Args:
@@ -53,7 +53,7 @@ class Users(ABC):
             An instance of the application's `op_type`.
         """
 
-    def readings(self, keys: int) -> Sequence[Any]:
+    def make_final_reads(self, keys: int) -> Sequence[Any]:
         """Return operations that together read all shared state written by `generate`.
 
         A long test runs them while the cluster is quiescent, so that the checker can discard the earlier history.

@@ -7,8 +7,8 @@ from typing import Any, Generic, Literal, Protocol, TypeVar, runtime_checkable
 
 import msgspec
 
-from paxos_twisted.apps.struct_json import StructReader, to_json
-from paxos_twisted.statemachine.application import Application, members
+from paxos_twisted.apps.struct_json import StructDecoder, to_json
+from paxos_twisted.statemachine.application import Application, get_union_members
 
 Op = TypeVar("Op")
 Result = TypeVar("Result")
@@ -29,7 +29,7 @@ class Operation(msgspec.Struct, Generic[Op, Result], gc=False):
     call: int
     """The invocation time in nanoseconds, on a clock shared by all processes."""
     outcome: Outcome = "open"
-    end: int | None = None
+    end_position: int | None = None
     """The completion time, or None if pending. An operation with an unknown outcome may take effect after this time."""
     result: Result | None = None
     """The application's result, set only if the outcome is "ok"."""
@@ -58,7 +58,7 @@ class Model(Protocol[Op, Result]):
         """
         ...
 
-    def initial(self, key: Hashable) -> Hashable:
+    def initial_value(self, key: Hashable) -> Hashable:
         """Return the value of `key` at the start of the history."""
         ...
 
@@ -86,7 +86,7 @@ class Model(Protocol[Op, Result]):
         """
         ...
 
-    def parts(self, op: Op, result: Result | None) -> Sequence[tuple[Op, Result | None]] | None:
+    def decompose(self, op: Op, result: Result | None) -> Sequence[tuple[Op, Result | None]] | None:
         """Project `op` onto its keys, producing at most one weaker single-key operation per key.
 
         The checker relies on this guarantee: in any state where `op` returns `result`, each projection applied to its
@@ -104,16 +104,16 @@ class Model(Protocol[Op, Result]):
 
 
 @runtime_checkable
-class Prepared(Protocol):
+class PreparableModel(Protocol):
     """A model that needs the entire history to determine which keys an operation touches."""
 
-    def prepare(self, operations: Sequence[Operation[Any, Any]]) -> None:
+    def prepare_reconfiguration(self, operations: Sequence[Operation[Any, Any]]) -> None:
         """Inspect the history. The checker calls this before every search."""
         ...
 
 
 @runtime_checkable
-class Ranked(Protocol):
+class RankedModel(Protocol):
     """A model in which some operations have only one valid order, such as successful bids."""
 
     def rank(self, op: Any, result: Any) -> int | None:
@@ -125,7 +125,7 @@ class Ranked(Protocol):
         ...
 
 
-class Rules(ABC, Generic[Op, Result]):
+class CheckerModel(ABC, Generic[Op, Result]):
     """Base class for an application's `Model`, with JSON conversion and formatting.
 
     The default conversion and formatting methods work for operations and results that are plain structs.
@@ -133,7 +133,7 @@ class Rules(ABC, Generic[Op, Result]):
 
     application: type[Application]
 
-    learns: bool = True
+    infers_initial_state: bool = True
     """Whether the first observation of a key determines its unknown initial value.
 
     If false, unknown values stay unknown, so a long history must be checked from its start.
@@ -154,7 +154,7 @@ class Rules(ABC, Generic[Op, Result]):
         """Return the distinct keys that `op` reads or writes, as specified by `Model.keys`."""
 
     @abstractmethod
-    def initial(self, key: Hashable) -> Hashable:
+    def initial_value(self, key: Hashable) -> Hashable:
         """Return the value of `key` at the start of the history."""
 
     @abstractmethod
@@ -165,11 +165,11 @@ class Rules(ABC, Generic[Op, Result]):
     def is_read(self, op: Op, result: Result | None) -> bool:
         """Return whether `op` leaves every possible state unchanged, as specified by `Model.is_read`."""
 
-    def parts(self, op: Op, result: Result | None) -> Sequence[tuple[Op, Result | None]] | None:
+    def decompose(self, op: Op, result: Result | None) -> Sequence[tuple[Op, Result | None]] | None:
         """Project `op` onto its keys, as specified by `Model.decompose`. The default handles single-key operations."""
         return ((op, result),) if len(self.keys(op, result)) == 1 else None
 
-    def misfit(self, op: Op, result: Result) -> str | None:
+    def validate_result(self, op: Op, result: Result) -> str | None:
         """Check that `op` can return `result` in at least one state.
 
         Returns:
@@ -180,53 +180,53 @@ class Rules(ABC, Generic[Op, Result]):
     # JSON conversion
 
     @cached_property
-    def _ops(self) -> StructReader[Any]:
-        return StructReader(*members(self.application.op_type))
+    def _op_decoder(self) -> StructDecoder[Any]:
+        return StructDecoder(*get_union_members(self.application.op_type))
 
     @cached_property
-    def _results(self) -> StructReader[Any]:
-        return StructReader(*members(self.application.result_type))
+    def _result_decoder(self) -> StructDecoder[Any]:
+        return StructDecoder(*get_union_members(self.application.result_type))
 
-    def read_op(self, raw: bytes) -> Op:
+    def decode_op(self, raw: bytes) -> Op:
         """Decode an operation from JSON.
 
         Raises:
             msgspec.DecodeError: `raw` is not a valid operation.
         """
-        op: Op = self._ops.read(raw)
+        op: Op = self._op_decoder.scan(raw)
         return op
 
-    def read_result(self, raw: bytes) -> Result:
+    def decode_result(self, raw: bytes) -> Result:
         """Decode a result from JSON.
 
         Raises:
             msgspec.DecodeError: `raw` is not a valid result.
         """
-        result: Result = self._results.read(raw)
+        result: Result = self._result_decoder.scan(raw)
         return result
 
-    def write_op(self, op: Op) -> dict[str, object]:
+    def op_to_json(self, op: Op) -> dict[str, object]:
         """Convert an operation to a JSON object that `decode_op` accepts."""
         return to_json(op)  # type: ignore[arg-type]
 
-    def write_result(self, result: Result) -> dict[str, object]:
+    def result_to_json(self, result: Result) -> dict[str, object]:
         """Convert a result to a JSON object that `decode_result` accepts."""
         return to_json(result)  # type: ignore[arg-type]
 
     # Formatting
 
-    def say_op(self, op: Op) -> str:
+    def format_op(self, op: Op) -> str:
         """Format an operation in command-line syntax, such as "deposit 17 100"."""
-        return _listed(to_json(op))  # type: ignore[arg-type]
+        return _join_values(to_json(op))  # type: ignore[arg-type]
 
-    def say_result(self, op: Op, result: Result) -> str:
+    def format_result(self, op: Op, result: Result) -> str:
         """Summarize a result, such as "balance 250"."""
-        return _listed(to_json(result))  # type: ignore[arg-type]
+        return _join_values(to_json(result))  # type: ignore[arg-type]
 
-    def say_value(self, key: Hashable, value: Hashable) -> str:
+    def format_value(self, key: Hashable, value: Hashable) -> str:
         """Describe a key's value, such as "account 17 has balance 250"."""
         return f"{key}: {value}"
 
 
-def _listed(line: dict[str, object]) -> str:
-    return " ".join(str(value) for value in line.values() if value not in (None, ""))
+def _join_values(fields: dict[str, object]) -> str:
+    return " ".join(str(value) for value in fields.values() if value not in (None, ""))

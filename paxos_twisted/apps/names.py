@@ -2,7 +2,7 @@
 
 from typing import Final
 
-_FORBIDDEN: Final = frozenset(
+_FORBIDDEN_CHARS: Final = frozenset(
     chr(code)
     for codes in (
         (*range(0x20), *range(0x7F, 0xA0)),  # Control characters
@@ -15,10 +15,10 @@ _FORBIDDEN: Final = frozenset(
 """Characters not allowed in names. An equivalent regular expression would add 20 ms to every program's startup."""
 
 
-def is_name(text: str) -> bool:
+def is_valid_name(text: str) -> bool:
     """Return whether `text` contains only characters that are allowed in names.
 
     This uses a fixed set of code points because `str.isprintable` depends on the interpreter's Unicode version, and
     replicas on different Python versions must agree.
     """
-    return _FORBIDDEN.isdisjoint(text)
+    return _FORBIDDEN_CHARS.isdisjoint(text)

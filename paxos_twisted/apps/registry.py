@@ -13,102 +13,102 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from paxos_twisted.apps.default_model import RulesOfStateMachine
-from paxos_twisted.apps.generator import Users
-from paxos_twisted.apps.model import Rules
+from paxos_twisted.apps.default_model import StateMachineModel
+from paxos_twisted.apps.generator import OpGenerator
+from paxos_twisted.apps.model import CheckerModel
 from paxos_twisted.statemachine.application import Application
 
 if TYPE_CHECKING:
-    from paxos_twisted.apps.cli import ClientSide
+    from paxos_twisted.apps.cli import AppCli
 
-WITH_PROGRAM: Final = ("bank", "kv", "chat", "auction")
+BUILTIN_APPS: Final = ("bank", "kv", "chat", "auction")
 """The applications that have a dedicated client program. All others use `paxosclient`."""
 
-ENTRY_POINTS: Final = "paxos_twisted.applications"
+ENTRY_POINT_GROUP: Final = "paxos_twisted.applications"
 """The entry point group in which installed packages register application modules."""
 
 
 class App:
     """A registered application. Components are imported on demand, so a node never loads the CLI."""
 
-    def __init__(self, name: str, module: str, place: str) -> None:
+    def __init__(self, name: str, module: str, spec: str) -> None:
         self.name = name
-        self.place = place
+        self.spec = spec
         """The name or absolute path that identifies the application in a cluster configuration."""
         self._module = module
 
     def state_machine(self) -> Application:
         """Create an empty state machine."""
-        machine = self._part("state_machine", Application)
-        machine.name = self.name
-        made: Application = machine()
-        return made
+        machine_class = self._require_component("state_machine", Application)
+        machine_class.name = self.name
+        instance: Application = machine_class()
+        return instance
 
-    def rules(self, *, fresh: bool = True) -> Rules[Any, Any]:
+    def make_model(self, *, fresh: bool = True) -> CheckerModel[Any, Any]:
         """Create the checker model, falling back to `StateMachineModel` if the application defines none.
 
         Args:
             fresh: True if the state was empty at the start of the history, False if it is unknown.
         """
-        made = _part(self._module, "model", Rules)
-        return RulesOfStateMachine(self.state_machine, fresh=fresh) if made is None else made(fresh=fresh)
+        model_class = _find_component(self._module, "model", CheckerModel)
+        return StateMachineModel(self.state_machine, fresh=fresh) if model_class is None else model_class(fresh=fresh)
 
-    def users(self) -> Users:
+    def make_generator(self) -> OpGenerator:
         """Create the random operation generator."""
-        made: Users = self._part("generator", Users)()
-        return made
+        generator: OpGenerator = self._require_component("generator", OpGenerator)()
+        return generator
 
-    def words(self) -> "ClientSide":
+    def make_cli(self) -> "AppCli":
         """Create the application's `AppCli`."""
-        from paxos_twisted.apps.cli import ClientSide  # noqa: PLC0415 - nodes do not need the CLI
+        from paxos_twisted.apps.cli import AppCli  # noqa: PLC0415 - nodes do not need the CLI
 
-        made: ClientSide = self._part("cli", ClientSide)()
-        made.application = self.name
-        return made
+        app_cli: AppCli = self._require_component("cli", AppCli)()
+        app_cli.application = self.name
+        return app_cli
 
     @property
     def program(self) -> str:
         """The shell command that runs the application's client."""
-        return f"{self.name}client" if self.name in WITH_PROGRAM else f"paxosclient {self.typed}"
+        return f"{self.name}client" if self.name in BUILTIN_APPS else f"paxosclient {self.relative_spec}"
 
     @property
-    def typed(self) -> str:
+    def relative_spec(self) -> str:
         """The application's spec, relative to the working directory where possible."""
-        return self.place.removeprefix(f"{Path.cwd()}/")
+        return self.spec.removeprefix(f"{Path.cwd()}/")
 
-    def _part(self, file: str, base: Any) -> type[Any]:
-        found = _part(self._module, file, base)
-        if found is None:
-            raise LookupError(f"the application {self.place} has no class that inherits from {base.__name__}")
-        return found
+    def _require_component(self, submodule: str, base: Any) -> type[Any]:
+        component = _find_component(self._module, submodule, base)
+        if component is None:
+            raise LookupError(f"application {self.spec} defines no subclass of {base.__name__}")
+        return component
 
 
 @cache
-def _part(module: str, file: str, base: Any) -> type[Any] | None:
+def _find_component(module: str, submodule: str, base: Any) -> type[Any] | None:
     """Return the subclass of `base` defined in `module` or its `submodule`, or None."""
-    for name in (module, f"{module}.{file}"):
+    for name in (module, f"{module}.{submodule}"):
         if name != module and (not hasattr(sys.modules[module], "__path__") or find_spec(name) is None):
             continue
-        for one in vars(import_module(name)).values():
-            if inspect.isclass(one) and issubclass(one, base) and one.__module__ == name:
-                return one
+        for candidate in vars(import_module(name)).values():
+            if inspect.isclass(candidate) and issubclass(candidate, base) and candidate.__module__ == name:
+                return candidate
     return None
 
 
-_FOLDERS: Final = sorted(file.parent.name for file in Path(__file__).parent.glob("*/__init__.py"))
+_SUBPACKAGES: Final = sorted(file.parent.name for file in Path(__file__).parent.glob("*/__init__.py"))
 
-APPLICATIONS: Final = {name: App(name, f"{__package__}.{name}", name) for name in (*WITH_PROGRAM, *_FOLDERS)}
+APPLICATIONS: Final = {name: App(name, f"{__package__}.{name}", name) for name in (*BUILTIN_APPS, *_SUBPACKAGES)}
 """Applications by name: every subpackage of this package, plus those loaded by `find_application`."""
 
 
-def _announced(name: str) -> str | None:
+def _find_entry_point(name: str) -> str | None:
     """Return the module registered under the entry point `name`, or None."""
     from importlib.metadata import entry_points  # noqa: PLC0415 - slow to import and rarely needed
 
-    return next((point.module for point in entry_points(group=ENTRY_POINTS, name=name)), None)
+    return next((entry_point.module for entry_point in entry_points(group=ENTRY_POINT_GROUP, name=name)), None)
 
 
-def find(text: str, folder: Path = Path()) -> App | None:
+def find_application(text: str, base_dir: Path = Path()) -> App | None:
     """Load an application and register it in `APPLICATIONS`.
 
     Args:
@@ -124,32 +124,32 @@ def find(text: str, folder: Path = Path()) -> App | None:
     """
     if text in APPLICATIONS:
         return APPLICATIONS[text]
-    name = module = place = text
+    name = module = spec = text
     if "/" in text or text.endswith(".py"):
-        path = (folder / text).resolve()
+        path = (base_dir / text).resolve()
         name = module = path.stem
-        place = str(path)
+        spec = str(path)
         if not path.exists():
-            raise ValueError(f"there is no {path}")
+            raise ValueError(f"{path} does not exist")
         if str(path.parent) not in sys.path:
             sys.path.append(str(path.parent))
-    elif announced := _announced(text):
-        module = announced
+    elif entry_module := _find_entry_point(text):
+        module = entry_module
     elif not text.isidentifier() or find_spec(text) is None:
         return None
     file = import_module(module).__file__
-    if place != text and file is not None and not file.startswith(place):
-        raise ValueError(f"{place} needs another name: Python has a module {module} already")
-    machine = _part(module, "state_machine", Application)
-    if machine is None:
-        raise ValueError(f"{place} is no application: it has no class that inherits from Application")
-    if not hasattr(machine, "name"):
-        machine.name = name
+    if spec != text and file is not None and not file.startswith(spec):
+        raise ValueError(f"{spec} conflicts with the existing Python module {module}; rename it")
+    machine_class = _find_component(module, "state_machine", Application)
+    if machine_class is None:
+        raise ValueError(f"{spec} is not an application: it defines no subclass of Application")
+    if not hasattr(machine_class, "name"):
+        machine_class.name = name
     try:
-        machine()
+        machine_class()
     except TypeError as error:  # An abstract method is not implemented.
-        raise ValueError(f"{place} is no application yet: {error}") from error
-    app = App(machine.name, module, place)
-    if APPLICATIONS.setdefault(app.name, app).place != place:
-        raise ValueError(f"{place} has the name of another application: {app.name}")
+        raise ValueError(f"{spec} is an incomplete application: {error}") from error
+    app = App(machine_class.name, module, spec)
+    if APPLICATIONS.setdefault(app.name, app).spec != spec:
+        raise ValueError(f"{spec}: application name {app.name} is already in use")
     return APPLICATIONS[app.name]

@@ -5,18 +5,18 @@ from typing import Any, Final, Protocol, runtime_checkable
 
 from paxos_twisted.statemachine.table import Table
 
-COUNT_MAX: Final = 2**62
+COUNTER_MAX: Final = 2**62
 """Maximum imported position, counter or timestamp. It leaves headroom for growth within 64 bits."""
 
-WrongRow = tuple[Table[Any, Any], Any, str]
+InvalidRow = tuple[Table[Any, Any], Any, str]
 """A (table, key, error message) tuple."""
 
 
 @runtime_checkable
-class ChecksRows(Protocol):
+class RowValidator(Protocol):
     """An application whose rows have constraints beyond their types."""
 
-    def wrong_rows(self) -> Iterator[WrongRow]:
+    def find_invalid_rows(self) -> Iterator[InvalidRow]:
         """Yield the rows that no sequence of operations could have produced.
 
         The caller consumes only the first one, and does so before calling `rebuild_indexes`.
@@ -24,6 +24,6 @@ class ChecksRows(Protocol):
         ...
 
 
-def are_counts(*numbers: int) -> bool:
+def are_valid_counters(*numbers: int) -> bool:
     """Return whether all numbers are in range for a position, counter or timestamp."""
-    return all(0 <= number <= COUNT_MAX for number in numbers)
+    return all(0 <= number <= COUNTER_MAX for number in numbers)

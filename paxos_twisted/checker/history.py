@@ -17,7 +17,7 @@ from typing import Annotated, BinaryIO, Generic, Literal
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from paxos_twisted.apps.model import Op, Operation, Outcome, Result, Rules
+from paxos_twisted.apps.model import CheckerModel, Op, Operation, Outcome, Result
 
 LINE_BYTES_MAX = 1024 * 1024
 """Maximum line length. Valid events are shorter, because commands are limited to `COMMAND_BYTES_MAX`."""
@@ -25,7 +25,7 @@ LINE_BYTES_MAX = 1024 * 1024
 OPERATIONS_MAX = 5_000_000
 """Maximum number of operations in a history. Each takes about 1 KB of memory."""
 
-Kind = Literal["invoke", "ok", "fail", "unknown"]
+EventType = Literal["invoke", "ok", "fail", "unknown"]
 
 
 class HistoryError(Exception):
@@ -43,12 +43,12 @@ class History(Generic[Op, Result]):
         self.operations: list[Operation[Op, Result]] = []
         self.sources: list[str] = []
         """Names of the source files."""
-        self.newest: dict[int, int] = {}
+        self.last_seq: dict[int, int] = {}
         """Sequence number of the latest request, by client ID."""
-        self.notes: list[str] = []
+        self.warnings: list[str] = []
         """Warnings about non-fatal problems in the input."""
         self._index: dict[tuple[int, int], int] = {}
-        self._marks: list[tuple[int, int, int]] = []
+        self._timed_events: list[tuple[int, int, int]] = []
         """`(time, source, i)` for the invocation of operation i, and `(time, source, ~i)` for its completion."""
 
     def invoke(
@@ -61,18 +61,20 @@ class History(Generic[Op, Result]):
         Raises:
             HistoryError: The request was already invoked, or the history is full.
         """
-        before = self._index.get((client, seq))
-        if before is not None:
+        existing = self._index.get((client, seq))
+        if existing is not None:
             raise HistoryError(
-                f"request {seq} of client {client} is invoked twice{_first_seen(self.operations[before], source)}"
+                f"request {seq} of client {client} is invoked twice{_describe_first_invocation(self.operations[existing], source)}"
             )
         if len(self.operations) >= OPERATIONS_MAX:
-            raise HistoryError(f"more than {OPERATIONS_MAX} operations; check a part of this history")
+            raise HistoryError(
+                f"history has more than {OPERATIONS_MAX} operations; split it and check the parts separately"
+            )
         operation: Operation[Op, Result] = Operation(process, client, seq, op, time, source=source, call_line=line)
         index = len(self.operations)
         self._index[client, seq] = index
-        self.newest[client] = seq
-        self._marks.append((time, source, index))
+        self.last_seq[client] = seq
+        self._timed_events.append((time, source, index))
         self.operations.append(operation)
         return operation
 
@@ -83,15 +85,15 @@ class History(Generic[Op, Result]):
             HistoryError: The request was never invoked, was invoked by another process or after `time`, or has already
                 completed. `fail` and `unknown` raise in the same cases.
         """
-        self._end(process, client, seq, "ok", time, line).result = result
+        self._complete(process, client, seq, "ok", time, line).result = result
 
     def fail(self, process: int, client: int, seq: int, reason: str, time: int, *, line: int = 0) -> None:
         """Record that the request was not applied and never will be."""
-        self._end(process, client, seq, "fail", time, line).reason = reason
+        self._complete(process, client, seq, "fail", time, line).reason = reason
 
     def unknown(self, process: int, client: int, seq: int, reason: str, time: int, *, line: int = 0) -> None:
         """Record that the client gave up on the request, which may or may not take effect."""
-        self._end(process, client, seq, "unknown", time, line).reason = reason
+        self._complete(process, client, seq, "unknown", time, line).reason = reason
 
     def find(self, client: int, seq: int) -> Operation[Op, Result] | None:
         """Return the operation for a request, or None if it was never invoked."""
@@ -108,13 +110,13 @@ class History(Generic[Op, Result]):
         ordered: list[int] = []
         ties: list[tuple[int, int, int]] = []
         # The sentinel flushes the last group of ties.
-        for mark in [*sorted(self._marks, key=_time_of), (-1, 0, 0)]:
-            if ties and mark[0] != ties[0][0]:
+        for timed_event in [*sorted(self._timed_events, key=_event_time), (-1, 0, 0)]:
+            if ties and timed_event[0] != ties[0][0]:
                 if len(ties) > 1 and len({source for _, source, _ in ties}) > 1:
-                    ties.sort(key=_is_end)
+                    ties.sort(key=_is_completion)
                 ordered.extend(event for _, _, event in ties)
                 ties.clear()
-            ties.append(mark)
+            ties.append(timed_event)
         return [
             event
             for event in ordered
@@ -125,33 +127,35 @@ class History(Generic[Op, Result]):
         """Return the number of operations with the given outcome."""
         return sum(operation.outcome == outcome for operation in self.operations)
 
-    def _end(
+    def _complete(
         self, process: int, client: int, seq: int, outcome: Outcome, time: int, line: int
     ) -> Operation[Op, Result]:
         index = self._index.get((client, seq))
         if index is None:
-            raise HistoryError(f"request {seq} of client {client} ends ({outcome}) but was never invoked")
+            raise HistoryError(f"request {seq} of client {client} completes ({outcome}) but was never invoked")
         operation = self.operations[index]
         if operation.outcome != "open":
-            where = f" in line {operation.end_line}" if operation.end_line else ""
+            location = f" in line {operation.end_line}" if operation.end_line else ""
             raise HistoryError(
-                f"request {seq} of client {client} ends twice: {outcome}, after {operation.outcome}{where}"
+                f"request {seq} of client {client} completes twice: {outcome}, after {operation.outcome}{location}"
             )
         if operation.process != process:
             raise HistoryError(
-                f"request {seq} of client {client} was invoked by process {operation.process}, but ends in {process}"
+                f"request {seq} of client {client} was invoked by process {operation.process}, but completes in process {process}"
             )
         if time < operation.call:
-            raise HistoryError(f"request {seq} of client {client} ends at {time}, before its call at {operation.call}")
+            raise HistoryError(
+                f"request {seq} of client {client} completes at {time}, before its invocation at {operation.call}"
+            )
         operation.outcome = outcome
-        operation.end = time
+        operation.end_position = time
         operation.end_line = line
-        self._marks.append((time, operation.source, ~index))
+        self._timed_events.append((time, operation.source, ~index))
         return operation
 
 
-class _Line(msgspec.Struct):
-    type: Kind
+class _EventRecord(msgspec.Struct):
+    type: EventType
     process: int
     time: Annotated[int, Meta(ge=0)] | None = None
     """Timestamp in nanoseconds. If omitted, events are ordered by line number."""
@@ -164,10 +168,10 @@ class _Line(msgspec.Struct):
     reason: str = ""
 
 
-_decode = msgspec.json.Decoder(_Line).decode
+_decode = msgspec.json.Decoder(_EventRecord).decode
 
 
-def read_history(paths: Sequence[Path | str], language: Rules[Op, Result]) -> History[Op, Result]:
+def read_history(paths: Sequence[Path | str], model: CheckerModel[Op, Result]) -> History[Op, Result]:
     """Merge files whose timestamps come from the same clock into one history.
 
     A killed client can leave a truncated last line, which is skipped with a warning.
@@ -180,14 +184,14 @@ def read_history(paths: Sequence[Path | str], language: Rules[Op, Result]) -> Hi
     for source, path in enumerate(paths):
         history.sources.append(str(path))
         with Path(path).open("rb") as file:
-            _read_file(file, history, language, source)
+            _read_file(file, history, model, source)
     return history
 
 
-def write_history(history: History[Op, Result], language: Rules[Op, Result]) -> Iterator[bytes]:
+def write_history(history: History[Op, Result], model: CheckerModel[Op, Result]) -> Iterator[bytes]:
     """Yield the events in time order, as newline-terminated lines that `read_history` accepts."""
     encode = msgspec.json.encode
-    for time, _, event in sorted(history._marks, key=_time_of):
+    for time, _, event in sorted(history._timed_events, key=_event_time):
         operation = history.operations[event if event >= 0 else ~event]
         line: dict[str, object] = {
             "type": "invoke" if event >= 0 else operation.outcome,
@@ -195,86 +199,86 @@ def write_history(history: History[Op, Result], language: Rules[Op, Result]) -> 
             "process": operation.process,
             "client": operation.client,
             "seq": operation.seq,
-            "op": language.write_op(operation.op),
+            "op": model.op_to_json(operation.op),
         }
         if event < 0:
             if operation.result is not None:
-                line["result"] = language.write_result(operation.result)
+                line["result"] = model.result_to_json(operation.result)
             else:
                 line["reason"] = operation.reason
         yield encode(line) + b"\n"
 
 
-def _read_file(file: BinaryIO, history: History[Op, Result], language: Rules[Op, Result], source: int) -> None:
+def _read_file(file: BinaryIO, history: History[Op, Result], model: CheckerModel[Op, Result], source: int) -> None:
     name = history.sources[source]
-    for number, raw in enumerate(_lines(file), 1):
+    for line_number, raw in enumerate(_iter_lines(file), 1):
         try:
             if len(raw) > LINE_BYTES_MAX:
                 raise HistoryError(f"the line is longer than {LINE_BYTES_MAX} bytes")
             if raw.isspace():
                 continue
             try:
-                _read_line(_decode(raw), history, language, source, number)
+                _read_line(_decode(raw), history, model, source, line_number)
             except (msgspec.DecodeError, UnicodeDecodeError) as error:
                 if not raw.endswith(b"\n") and not isinstance(error, msgspec.ValidationError):
-                    history.notes.append(f"{name}:{number}: the last line is incomplete and was left out")
+                    history.warnings.append(f"{name}:{line_number}: skipped truncated last line")
                     continue
                 raise HistoryError(str(error)) from error
         except HistoryError as error:
-            raise HistoryError(f"{name}:{number}: {error}") from error
+            raise HistoryError(f"{name}:{line_number}: {error}") from error
 
 
-def _lines(file: BinaryIO) -> Iterable[bytes]:
+def _iter_lines(file: BinaryIO) -> Iterable[bytes]:
     return iter(lambda: file.readline(LINE_BYTES_MAX + 1), b"")
 
 
 def _read_line(
-    line: _Line, history: History[Op, Result], language: Rules[Op, Result], source: int, number: int
+    line: _EventRecord, history: History[Op, Result], model: CheckerModel[Op, Result], source: int, line_number: int
 ) -> None:
     process, time = line.process, line.time
     if time is None:
         if source > 0:
-            raise HistoryError('a second file needs a "time" in each line, and so does the first one')
+            raise HistoryError('merging several files requires a "time" field on every line')
         time = 0
     client = process if line.client is None else line.client
-    seq = line.seq or history.newest.get(client, 0) + (line.type == "invoke")
+    seq = line.seq or history.last_seq.get(client, 0) + (line.type == "invoke")
     if line.type == "invoke":
         if line.op is UNSET:
-            raise HistoryError('an invocation needs an "op"')
-        history.invoke(process, client, seq, language.read_op(bytes(line.op)), time, source=source, line=number)
+            raise HistoryError('an "invoke" event requires an "op" field')
+        history.invoke(process, client, seq, model.decode_op(bytes(line.op)), time, source=source, line=line_number)
         return
     operation = history.find(client, seq)
     if operation is not None:
         if operation.source != source:
             raise HistoryError(
                 f"request {seq} of client {client} was invoked in {history.sources[operation.source]}:"
-                f"{operation.call_line}; its end must stand in the same file"
+                f"{operation.call_line}; it must complete in the same file"
             )
-        if line.op is not UNSET and language.read_op(bytes(line.op)) != operation.op:
+        if line.op is not UNSET and model.decode_op(bytes(line.op)) != operation.op:
             raise HistoryError(
-                f"request {seq} of client {client} ends with another operation than it began with in line "
-                f"{operation.call_line}"
+                f"request {seq} of client {client} completes with a different operation than was invoked "
+                f"in line {operation.call_line}"
             )
     if line.type == "ok":
         if line.result is UNSET:
-            raise HistoryError('an answer (ok) needs a "result"')
-        history.ok(process, client, seq, language.read_result(bytes(line.result)), time, line=number)
+            raise HistoryError('an "ok" event requires a "result" field')
+        history.ok(process, client, seq, model.decode_result(bytes(line.result)), time, line=line_number)
     elif line.type == "fail":
-        history.fail(process, client, seq, line.reason, time, line=number)
+        history.fail(process, client, seq, line.reason, time, line=line_number)
     else:
-        history.unknown(process, client, seq, line.reason, time, line=number)
+        history.unknown(process, client, seq, line.reason, time, line=line_number)
 
 
-def _first_seen(operation: Operation[Op, Result], source: int) -> str:
+def _describe_first_invocation(operation: Operation[Op, Result], source: int) -> str:
     if not operation.call_line:
         return ""
-    where = "" if operation.source == source else "of another file"
-    return f", first in line {operation.call_line} {where}".rstrip()
+    location = "" if operation.source == source else "of another file"
+    return f", first in line {operation.call_line} {location}".rstrip()
 
 
-def _time_of(mark: tuple[int, int, int]) -> int:
-    return mark[0]
+def _event_time(timed_event: tuple[int, int, int]) -> int:
+    return timed_event[0]
 
 
-def _is_end(mark: tuple[int, int, int]) -> bool:
-    return mark[2] < 0
+def _is_completion(timed_event: tuple[int, int, int]) -> bool:
+    return timed_event[2] < 0

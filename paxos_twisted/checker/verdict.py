@@ -18,12 +18,12 @@ class Outcome(Enum):
     """The step budget ran out before the checker reached a conclusion."""
 
 
-class Reached(NamedTuple, Generic[Op, Result]):
+class Configuration(NamedTuple, Generic[Op, Result]):
     """A possible state of the system, given all earlier responses."""
 
     values: State
     """The values of `Violation.keys`."""
-    placed: Sequence[Operation[Op, Result]]
+    linearized: Sequence[Operation[Op, Result]]
     """Operations that have taken effect in this configuration but not in all others."""
 
 
@@ -33,15 +33,15 @@ class Violation(NamedTuple, Generic[Op, Result]):
     operation: Operation[Op, Result]
     """The first operation whose response no ordering of the operations on `keys` explains."""
     keys: tuple[Hashable, ...]
-    reached: Sequence[Reached[Op, Result]]
+    configurations: Sequence[Configuration[Op, Result]]
     """The simplest of the configurations that were possible just before the response."""
-    open: Sequence[Operation[Op, Result]]
+    concurrent: Sequence[Operation[Op, Result]]
     """Operations that could have preceded `operation`: those in flight, then those with unknown outcomes."""
-    placed: Sequence[Operation[Op, Result]]
+    linearized: Sequence[Operation[Op, Result]]
     """The most recent operations on `keys` that have taken effect in every configuration."""
     failed: Sequence[Operation[Op, Result]]
     """The most recent failed operations on `keys` that were invoked before the response."""
-    restricted: bool
+    is_projection: bool
     """Whether the projection of the history onto `keys` is enough to show the violation."""
 
 

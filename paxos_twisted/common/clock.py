@@ -23,12 +23,12 @@ def monotonic_reactor(install: Callable[[], object] | None = None) -> Any:
 
     reactor: Any = global_reactor
     if reactor.seconds is not time.monotonic:
-        assert not reactor.getDelayedCalls(), "timers have been set by the wall clock already"
+        assert not reactor.getDelayedCalls(), "the reactor already has timers based on the wall clock"
         reactor.seconds = time.monotonic
     return reactor
 
 
-def date_ns(monotonic_ns: int) -> int:
+def to_wall_time_ns(monotonic_ns: int) -> int:
     """Convert a monotonic timestamp to Unix nanoseconds.
 
     The current offset between the clocks is used, so intervals are preserved even if the wall clock was adjusted during

@@ -19,25 +19,25 @@ from typing import Final
 
 from paxos_twisted import __version__
 
-OLDEST: Final = 3
+OLDEST_FORMAT: Final = 3
 """Oldest format that this release can read."""
 
-USERS: Final = 4
+USERS_FORMAT: Final = 4
 """First format with users and permissions."""
 
-NEWEST: Final = 4
+LATEST_FORMAT: Final = 4
 
 
-def problem_of(number: int) -> str:
+def describe_incompatibility(format_version: int) -> str:
     """Return the end of an error message if a format is unsupported, or "" if it is supported."""
-    if number > NEWEST:
+    if format_version > LATEST_FORMAT:
         return (
-            f"has format {number}, which version {__version__} does not know: use the newer version that has written "
-            "it, or a later one"
+            f"has format {format_version}, which is too new for version {__version__}; use the version that wrote "
+            "it or a later one"
         )
-    if number < OLDEST:
+    if format_version < OLDEST_FORMAT:
         return (
-            f"has format {number}, which version {__version__} does not know any more: start the version that has "
-            "written it, and upgrade one version after the other"
+            f"has format {format_version}, which version {__version__} no longer supports; run the version that "
+            "wrote it and see the upgrade notes in CHANGELOG.md"
         )
     return ""

@@ -24,14 +24,14 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     """Maximum size of the run of commands in one Accept. Further commands go into the next run."""
     window_bytes: int = 8 * 1024 * 1024
     """Maximum total size of a leader's proposed but undecided commands. This also bounds a Promise."""
-    ahead_bytes: int = 12 * 1024 * 1024
+    unapplied_bytes: int = 12 * 1024 * 1024
     """Maximum total size of the commands that a lagging node keeps but cannot apply yet.
 
     Above it, the node casts no new votes until it has caught up. This ensures that all its votes fit in one Promise.
     """
     catch_up_bytes: int = 1024 * 1024
     """Maximum size of a catch-up reply."""
-    slots_behind: int = 10_000
+    candidate_lag_slots: int = 10_000
     """Lag at which an acceptor requires a candidate to catch up first, which keeps promises small."""
     decisions_buffered: int = 2 * ALPHA_MAX
     """Maximum number of decided slots buffered after a gap. The rest are dropped and refetched by catch-up."""
@@ -40,35 +40,35 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
 
     At half this number the node stops reading from clients. Above it, requests are rejected.
     """
-    price_open: int = 1024
+    inflight_cost: int = 1024
     """Admission budget: the maximum total cost of commands that were admitted but not yet applied.
 
     This bounds the queuing delay to about 10 ms. The unit is one typical command (about 10 µs); see `Application.cost`.
     """
-    price_slowed: int = 8
+    throttled_cost_per_tick: int = 8
     """Budget per tick for cheap requests while clients are throttled for a node that is catching up.
 
     The resulting write rate is less than half the rate that `min_transfer_bytes` requires of that node.
     """
-    price_at_once: int = 512
+    apply_cost_per_turn: int = 512
     """Maximum cost applied per reactor turn (about 5 ms), so that heartbeats and other I/O are not starved."""
     writes_queued_bytes: int = 128 * 1024 * 1024
     """Maximum size of the disk write queue. The node stops voting and proposing before it is reached."""
-    log_kept_bytes: int = 64 * 1024 * 1024
+    log_retention_bytes: int = 64 * 1024 * 1024
     """Size of the log retained before the latest snapshot, in memory and on disk, for lagging followers."""
-    slots_kept: int = 10_000
+    log_retention_slots: int = 10_000
     """Number of slots retained before the latest snapshot for lagging followers."""
     truncate_rows: int = 256
     """Maximum number of compacted log rows deleted per commit, which bounds commit latency."""
-    slowest_bytes: int = 2 * 1024 * 1024
+    min_transfer_bytes: int = 2 * 1024 * 1024
     """Bytes that a catching-up peer must fetch every few seconds for clients to be throttled on its behalf."""
-    snapshot_pause_ms: int = 1000
+    snapshot_backoff_ms: int = 1000
     """Base delay before retrying an aborted snapshot. It is scaled by the node ID to stagger retries."""
-    piece_bytes: int = 64 * 1024
+    chunk_bytes: int = 64 * 1024
     """Target size of a snapshot chunk: a few thousand rows, which take a few milliseconds to encode."""
-    part_rows: int = 1024
+    shard_rows: int = 1024
     """Rows per shard of an application table. A shard is the unit of copy-on-write during a snapshot."""
-    state_mib: float = 512
+    state_quota_mib: float = 512
     """Default quota for the application state.
 
     Small rows take two to five times their accounted size in memory, and two snapshots coexist on disk. The default
@@ -92,12 +92,12 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     """
     shards: int = 1024
     """Number of session table shards. Each shard evicts independently."""
-    shards_at_once: int = 8
+    shards_per_sweep: int = 8
     """Number of session shards swept every `shards` slots.
 
     By default each shard is swept every 131,072 slots, which bounds the growth of cached results between sweeps.
     """
-    sessions_visited: int = 8192
+    sessions_per_barrier: int = 8192
     """Approximate number of sessions swept per EPaxos barrier (10 ms). The next barrier resumes the sweep."""
 
 
@@ -126,25 +126,25 @@ COMMAND_BYTES_MAX: Final = 512 * 1024
 PROPOSED_BYTES_MAX: Final = 32 * 1024 * 1024
 """Approximate limit on the total size of pending proposals. Above it, the node stops reading from clients."""
 
-PRICE_OF_LITTLE: Final = 32
+CHEAP_REQUEST_COST_MAX: Final = 32
 """Highest cost of a cheap request, which can be admitted even when the regular budget is exhausted."""
 
-PRICE_FOR_LITTLE: Final = 512
+CHEAP_RESERVE_COST: Final = 512
 """Admission budget reserved for cheap requests, in addition to `Limits.inflight_cost`."""
 
-BYTES_FOR_LITTLE: Final = 4 * 1024 * 1024
+CHEAP_RESERVE_BYTES: Final = 4 * 1024 * 1024
 """Log bytes that cheap requests may add while clients are throttled for a snapshot."""
 
-BYTES_PER_PRICE: Final = 1024
+BYTES_PER_COST_UNIT: Final = 1024
 """Request bytes that count as one unit of cost, for copying, sending and writing them."""
 
-SERIES_PER_PRICE: Final = 4
+BATCH_OPS_PER_COST_UNIT: Final = 4
 """Operations of an `OpBatch` that count as one unit of cost, assuming that each creates a row."""
 
 BUSY_COMMANDS: Final = 2048
 """Number of pending commands at which a node reports that it is busy."""
 
-SNAPSHOT_PIECE_BYTES_MAX: Final = 1024 * 1024
+SNAPSHOT_CHUNK_BYTES_MAX: Final = 1024 * 1024
 """Maximum size of a snapshot chunk, on disk and on the wire."""
 
 TAIL_BYTES_MAX: Final = 32 * 1024 * 1024
@@ -153,31 +153,31 @@ TAIL_BYTES_MAX: Final = 32 * 1024 * 1024
 Most of this memory is shared with the engine's log.
 """
 
-TAIL_ANSWER_BYTES: Final = 1024 * 1024
+TAIL_REPLY_BYTES: Final = 1024 * 1024
 """Target size of a log tail reply. The last run may exceed it."""
 
-SERIES_MAX: Final = 8190
+OP_BATCH_MAX: Final = 8190
 """Maximum number of operations in an `OpBatch`. Two full batches fit in the default window (`alpha`)."""
 
-BUNDLE_MAX: Final = 4096
+REQUEST_BATCH_MAX: Final = 4096
 """Maximum number of commands in one client frame, so that decoding it does not delay other clients."""
 
 REPLY_FRAME_BYTES_MAX: Final = 2 * 1024 * 1024
 """Maximum size of a frame sent to a client. It must hold the reply to a full `OpBatch`."""
 
-SERIES_RESULT_BYTES_MAX: Final = 24
+COMPACT_RESULT_BYTES_MAX: Final = 24
 """Maximum size of one compact result in the reply to an `OpBatch`. The bank's largest is 20 bytes."""
 
-DATES_MAX: Final = 32
+REVOKED_ISSUE_TIMES_MAX: Final = 32
 """Maximum number of postdated certificates revoked individually per user. The latest are kept."""
 
-WRONG_CLOCK_MS: Final = 5000
+CLOCK_SKEW_TOLERANCE_MS: Final = 5000
 """Clock skew beyond which a clock is not trusted to decide which certificates are revoked.
 
 Some tolerance is needed because peers' clock readings arrive late and a certificate may have just been issued.
 """
 
-CALLER_BEHIND_MS: Final = 60_000
+REVOCATION_AGE_MS_MAX: Final = 60_000
 """Maximum age of a revocation request's timestamp by the cluster clock, allowing for queuing delay."""
 
 USERS_MAX: Final = 10_000
@@ -186,13 +186,13 @@ USERS_MAX: Final = 10_000
 PASSWORD_CHARACTERS_MIN: Final = 10
 """Minimum password length."""
 
-GUESSES_MAX: Final = 10
+FAILED_LOGINS_MAX: Final = 10
 """Maximum number of failed password attempts per user, node and minute."""
 
-RIGHTS_MAX: Final = 64
+PERMISSIONS_MAX: Final = 64
 """Maximum number of permissions per user."""
 
-RIGHT_CHARACTERS_MAX: Final = 256
+PERMISSION_CHARACTERS_MAX: Final = 256
 """Maximum length of a permission."""
 
 PEER_BUFFER_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -201,13 +201,13 @@ PEER_BUFFER_BYTES_MAX: Final = 64 * 1024 * 1024
 CLIENT_BUFFER_BYTES_MAX: Final = 4 * 1024 * 1024
 """Maximum size of a client's send buffer. Above it, the connection is closed."""
 
-CLIENT_ANSWERS_BYTES_MAX: Final = CLIENT_BUFFER_BYTES_MAX // 2
+CLIENT_READ_REPLY_BYTES_MAX: Final = CLIENT_BUFFER_BYTES_MAX // 2
 """Send buffer size above which a client's reads are rejected as "overloaded", to be retried.
 
 This lets a client pipeline large reads (256 values of 64 KiB) without being disconnected as a slow consumer.
 """
 
-STRANGERS_BYTES_MAX: Final = 128 * 1024 * 1024
+CLIENT_MEMORY_BYTES_MAX: Final = 128 * 1024 * 1024
 """Maximum memory for all inbound connections: partial frames, queued requests, unsent replies and events.
 
 Above it, connections are evicted, starting with idle ones that use the most memory. See
@@ -250,19 +250,19 @@ REDIAL_MAX_S: Final = 1.0
 DIAL_TIMEOUT_S: Final = 2.0
 """Timeout for one connection attempt."""
 
-PEER_SILENCE_S: Final = 3
+PEER_TCP_USER_TIMEOUT_S: Final = 3
 """TCP user timeout for peer connections.
 
 After a partition heals, reconnecting is faster than waiting for TCP's retransmission backoff of up to two minutes.
 """
 
-CLIENT_SILENCE_S: Final = 60
+CLIENT_TCP_USER_TIMEOUT_S: Final = 60
 """TCP user timeout for client connections, so that a vanished host does not occupy one for hours."""
 
 FAULT_RULES_MAX: Final = 100
 """Maximum number of message fault injection rules."""
 
-FAULT_MESSAGES_HELD_MAX: Final = 100_000
+FAULT_DELAYED_MESSAGES_MAX: Final = 100_000
 """Maximum number of messages delayed by fault injection. Further messages are dropped."""
 
 COMMIT_BYTES_MAX: Final = 4 * 1024 * 1024
@@ -275,7 +275,7 @@ It is required in addition to the space for upcoming snapshots. It covers queued
 4`) and the reads and deletes logged between two snapshots; see `LOW_SPACE_LOG_BYTES`.
 """
 
-SNAPSHOT_ROOM_BYTES: Final = 24 * 1024 * 1024
+SNAPSHOT_FREE_BYTES_MIN: Final = 24 * 1024 * 1024
 """Free space below which a snapshot in progress is aborted and its chunks are deleted.
 
 Other processes may have used the space that was available when it started.
@@ -284,17 +284,17 @@ Other processes may have used the space that was available when it started.
 DISK_FULL_BYTES: Final = 8 * 1024 * 1024
 """Free space below which all writes stop. SQLite's own files must still be able to grow slightly."""
 
-ORDERS_ROOM_BYTES: Final = DISK_FULL_BYTES + 4 * 1024 * 1024
+ADMIN_RESERVE_BYTES: Final = DISK_FULL_BYTES + 4 * 1024 * 1024
 """Free space reserved for admin requests and elections when the cluster is low on disk space."""
 
-SHORT_LOG_BYTES: Final = 2 * 1024 * 1024
+LOW_SPACE_LOG_BYTES: Final = 2 * 1024 * 1024
 """Log growth that triggers a snapshot when disk space is low.
 
 At twice this size, client commands are rejected until the snapshot completes. Otherwise they could use the space it
 needs, and the log could never be compacted.
 """
 
-SHORT_COMMAND_BYTES: Final = 4096
+LOW_SPACE_COMMAND_BYTES_MAX: Final = 4096
 """Maximum size of any command when disk space is low."""
 
 BALLAST_BYTES: Final = 32 * 1024 * 1024
@@ -309,43 +309,43 @@ BALLAST_STEP_BYTES: Final = 64 * 1024
 TRUNCATE_BYTES: Final = 1024 * 1024
 """Target size of the log rows deleted per commit. The last row may add up to `Limits.run_bytes`."""
 
-PIECE_READS_MAX: Final = 64
+CHUNK_READS_MAX: Final = 64
 """Maximum number of queued snapshot chunk reads. Further reads fail, and the peer retries."""
 
-STATE_EXCESS_MIB: Final = 65
+STATE_QUOTA_OVERSHOOT_MIB: Final = 65
 """Maximum overshoot of the state quota, which is checked only every `Limits.shards` slots."""
 
-STATE_MIB_MAX: Final = 65_536
+STATE_QUOTA_MIB_MAX: Final = 65_536
 """Largest configurable state quota."""
 
-ROW_BYTES: Final = 100
+ROW_OVERHEAD_BYTES: Final = 100
 """Fixed per-row overhead in quota accounting."""
 
 DUE_OPERATIONS_MAX: Final = 256
 """Maximum number of due operations proposed at once. The rest follow 100 ms later."""
 
-FEED_TOPIC_CHARACTERS_MAX: Final = 64
+TOPIC_CHARACTERS_MAX: Final = 64
 """Maximum length of a subscription topic, such as a chat room or an auction."""
 
-FEEDS_PER_CONNECTION_MAX: Final = 64
+SUBSCRIPTIONS_PER_CONNECTION_MAX: Final = 64
 """Maximum number of subscriptions per connection. Exceeding it is a protocol error."""
 
-FEED_EVENTS_PER_FRAME_MAX: Final = 100
+EVENTS_PER_FRAME_MAX: Final = 100
 """Maximum number of events per frame. A lagging subscriber gets more as its send buffer drains."""
 
-FEED_BUFFER_BYTES: Final = 256 * 1024
+SUBSCRIPTION_BUFFER_BYTES: Final = 256 * 1024
 """Send buffer size at which event delivery to a client pauses. The events remain in the state."""
 
-ANSWERS_DELAYED_MAX: Final = 100_000
+DELAYED_REPLIES_MAX: Final = 100_000
 """Maximum number of replies waiting out the configured reply delay. Further replies are sent immediately."""
 
-SNAPSHOT_EVERY_MIN: Final = 100
+SNAPSHOT_INTERVAL_SLOTS_MIN: Final = 100
 """Minimum snapshot interval in slots. Below it, snapshots would dominate the node's work."""
 
-SNAPSHOT_EVERY_MAX: Final = 10_000_000
+SNAPSHOT_INTERVAL_SLOTS_MAX: Final = 10_000_000
 """Maximum snapshot interval in slots, which limits log replay after a restart to seconds."""
 
-SESSION_EXPIRY_MAX: Final = 10**15
+SESSION_TTL_SLOTS_MAX: Final = 10**15
 """Largest configurable session TTL in slots. In practice it disables expiry."""
 
 CONFIG_BYTES_MAX: Final = 256 * 1024
@@ -357,16 +357,16 @@ HTTP_BODY_BYTES_MAX: Final = 64 * 1024
 HTTP_CONNECTIONS_MAX: Final = 64
 """Maximum number of HTTP connections. A new one evicts the oldest that has not sent a request."""
 
-HTTP_REQUEST_S: Final = 10.0
+HTTP_REQUEST_TIMEOUT_S: Final = 10.0
 """Time after connecting within which an HTTP client must send its complete request."""
 
-HTTP_ANSWER_S: Final = 10.0
+HTTP_RESPONSE_TIMEOUT_S: Final = 10.0
 """Time within which an HTTP client must read the response."""
 
-EPAXOS_OPEN_MAX: Final = 1024
+EPAXOS_INFLIGHT_MAX: Final = 1024
 """Maximum number of unexecuted instances led by one EPaxos replica. Further commands are queued and batched."""
 
-EPAXOS_OPEN_PER_KEY: Final = 8
+EPAXOS_INFLIGHT_PER_KEY_MAX: Final = 8
 """Maximum number of a replica's unexecuted instances that write the same key.
 
 This bounds dependency chains and strongly connected components. It still allows a new instance every few milliseconds
@@ -380,13 +380,13 @@ It is reached only when a replica is down for a long time. Locally executed entr
 that need them are left to other replicas.
 """
 
-EPAXOS_LOOK_AT_MAX: Final = 512
+EPAXOS_OVERDUE_SCAN_MAX: Final = 512
 """Maximum number of uncommitted instances per instance log checked for timeouts at once, oldest first."""
 
-EPAXOS_ASK_RANGES_MAX: Final = 256
+EPAXOS_FETCH_RANGES_MAX: Final = 256
 """Maximum number of slot ranges in one `FetchCommits` message."""
 
-HAPPENINGS_KEPT: Final = 256
+EVENT_LOG_ENTRIES_MAX: Final = 256
 """Number of recent leadership events retained for /events. A failover produces about ten."""
 
 LOG_TEXT_CHARACTERS_MAX: Final = 16_384
@@ -398,7 +398,7 @@ LOG_KEYS_MAX: Final = 1024
 OUTPUT_BYTES_MAX: Final = 1024 * 1024
 """Maximum log output buffered for a stalled reader: about an hour on a busy node. Later lines are dropped."""
 
-OUTPUT_LAST_LINES: Final = 100
+OUTPUT_TAIL_LINES: Final = 100
 """Number of most recent lines kept when the output buffer overflows, since they may explain a crash."""
 
 APPLIED_LOG_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -406,24 +406,26 @@ APPLIED_LOG_BYTES_MAX: Final = 64 * 1024 * 1024
 
 assert COMMAND_BYTES_MAX < CLIENT_FRAME_BYTES_MAX
 assert (
-    SERIES_MAX * SERIES_RESULT_BYTES_MAX + HANDSHAKE_BYTES_MAX < REPLY_FRAME_BYTES_MAX <= 2 * SNAPSHOT_PIECE_BYTES_MAX
+    OP_BATCH_MAX * COMPACT_RESULT_BYTES_MAX + HANDSHAKE_BYTES_MAX
+    < REPLY_FRAME_BYTES_MAX
+    <= 2 * SNAPSHOT_CHUNK_BYTES_MAX
 )
-assert LIMITS.session_bytes > SERIES_MAX * SERIES_RESULT_BYTES_MAX
-assert 2 * SERIES_MAX < ALPHA_MAX
-assert LIMITS.proposals > SERIES_MAX * 8
-assert LIMITS.price_at_once < LIMITS.price_open
+assert LIMITS.session_bytes > OP_BATCH_MAX * COMPACT_RESULT_BYTES_MAX
+assert 2 * OP_BATCH_MAX < ALPHA_MAX
+assert LIMITS.proposals > OP_BATCH_MAX * 8
+assert LIMITS.apply_cost_per_turn < LIMITS.inflight_cost
 assert LIMITS.run_bytes >= COMMAND_BYTES_MAX
 assert LIMITS.run_bytes < LIMITS.window_bytes < PROPOSED_BYTES_MAX
-assert LIMITS.window_bytes + LIMITS.run_bytes < LIMITS.ahead_bytes
-assert LIMITS.ahead_bytes + LIMITS.run_bytes + 2 * LIMITS.catch_up_bytes < LIMITS.frame_bytes
+assert LIMITS.window_bytes + LIMITS.run_bytes < LIMITS.unapplied_bytes
+assert LIMITS.unapplied_bytes + LIMITS.run_bytes + 2 * LIMITS.catch_up_bytes < LIMITS.frame_bytes
 assert LIMITS.window_bytes + LIMITS.run_bytes + 2 * LIMITS.catch_up_bytes < LIMITS.frame_bytes
 assert NODE_ID_MAX < ROUND_STRIDE
 assert LIMITS.writes_queued_bytes > COMMIT_BYTES_MAX
 assert COMMIT_BYTES_MAX < DISK_FULL_BYTES
-assert ORDERS_ROOM_BYTES < SNAPSHOT_ROOM_BYTES < BALLAST_BYTES < DISK_RESERVE_BYTES
+assert ADMIN_RESERVE_BYTES < SNAPSHOT_FREE_BYTES_MIN < BALLAST_BYTES < DISK_RESERVE_BYTES
 assert LIMITS.writes_queued_bytes // 4 + DISK_FULL_BYTES < DISK_RESERVE_BYTES
 assert HANDSHAKE_BYTES_MAX < CLIENT_FRAME_BYTES_MAX < CLIENT_BUFFER_BYTES_MAX
 assert LIMITS.frame_bytes < PEER_BUFFER_BYTES_MAX
 assert REDIAL_MIN_S < REDIAL_MAX_S
-assert FEED_BUFFER_BYTES + CLIENT_FRAME_BYTES_MAX < CLIENT_BUFFER_BYTES_MAX
-assert SNAPSHOT_EVERY_MIN < SNAPSHOT_EVERY_MAX
+assert SUBSCRIPTION_BUFFER_BYTES + CLIENT_FRAME_BYTES_MAX < CLIENT_BUFFER_BYTES_MAX
+assert SNAPSHOT_INTERVAL_SLOTS_MIN < SNAPSHOT_INTERVAL_SLOTS_MAX

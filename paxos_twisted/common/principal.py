@@ -10,11 +10,11 @@ NODE: Final = "node"
 USER: Final = "user"
 
 
-class Stranger(Exception):
+class AuthenticationError(Exception):
     """The remote end could not be authenticated as the expected principal."""
 
 
-class Who(NamedTuple):
+class Principal(NamedTuple):
     """The node or user that a certificate identifies."""
 
     cluster: str
@@ -33,4 +33,4 @@ class Who(NamedTuple):
         return f"{self.kind} {self.name}"
 
 
-RENEW: Final = "where the cluster was made, type: paxosctl certs renew"
+RENEW_HINT: Final = "run `paxosctl cert renew` on the host that has the CA key"

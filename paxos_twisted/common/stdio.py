@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final, TextIO
 
-from paxos_twisted.common.sanitize import printed
+from paxos_twisted.common.sanitize import escape_terminal_output
 
-EXIT_UNWRITTEN: Final = 5
+EXIT_OUTPUT_FAILED: Final = 5
 """Exit code when the operation completed but its output could not be written."""
 
 EXIT_INTERRUPTED: Final = 130
@@ -28,7 +28,7 @@ class OutputError(Exception):
 
     def __init__(self, cause: OSError) -> None:
         super().__init__(cause.strerror)
-        self.is_unread = isinstance(cause, BrokenPipeError)
+        self.is_broken_pipe = isinstance(cause, BrokenPipeError)
         """Whether the reader closed the pipe, as `head` does."""
 
 
@@ -39,34 +39,34 @@ def standard_streams() -> Iterator[None]:
     The first failed write to stdout raises `OutputError`, and later output is discarded. If the error is not caught,
     the program reports it on stderr and exits with `EXIT_OUTPUT_FAILED`. Failed writes to stderr are ignored.
     """
-    _occupy_numbers()
+    _reserve_standard_fds()
     if sys.stdin is None:
         sys.stdin = io.TextIOWrapper(io.BufferedReader(io.FileIO(0, closefd=False)))
     if isinstance(sys.stdin, io.TextIOWrapper):
         # Decode like sys.argv. In strict mode, one invalid byte would end all input.
         sys.stdin.reconfigure(errors="surrogateescape")
-    sys.stdout = _writer(_Output(1, "wb", closefd=False), sys.stdout)
-    sys.stderr = _writer(_Notes(2, "wb", closefd=False), sys.stderr)
+    sys.stdout = _make_text_stream(_StdoutFile(1, "wb", closefd=False), sys.stdout)
+    sys.stderr = _make_text_stream(_StderrFile(2, "wb", closefd=False), sys.stderr)
     try:
         try:
             yield
         finally:
             sys.stdout.flush()
     except OutputError as error:
-        raise SystemExit(tell_unwritten(error)) from None
+        raise SystemExit(report_output_error(error)) from None
 
 
-def tell_unwritten(error: OutputError, what: str = "") -> int:
+def report_output_error(error: OutputError, description: str = "") -> int:
     """Report an output failure on stderr and return the exit code.
 
     A broken pipe is reported only if the caller gives a `description` of the lost output.
     """
-    if what or not error.is_unread:
-        print(f"{what or 'the output'} could not be written: {error}", file=sys.stderr)
-    return EXIT_UNWRITTEN
+    if description or not error.is_broken_pipe:
+        print(f"{description or 'the output'} could not be written: {error}", file=sys.stderr)
+    return EXIT_OUTPUT_FAILED
 
 
-class _Output(io.FileIO):
+class _StdoutFile(io.FileIO):
     """Raw file underlying standard output."""
 
     _has_failed = False
@@ -85,39 +85,39 @@ class _Output(io.FileIO):
         raise OutputError(error) from None
 
 
-class _Notes(_Output):
+class _StderrFile(_StdoutFile):
     """Raw file underlying standard error. It ignores failures, since they cannot be reported anywhere."""
 
     def _fail(self, error: OSError) -> None:
         pass
 
 
-def _occupy_numbers() -> None:
+def _reserve_standard_fds() -> None:
     """Fill closed standard descriptors so that a socket cannot reuse one and receive the stream's output."""
-    for number in range(3):
+    for fd in range(3):
         try:
-            os.fstat(number)
+            os.fstat(fd)
         except OSError:
             # open() returns the lowest free descriptor. With the opposite access mode, I/O still fails with EBADF.
-            os.open(os.devnull, os.O_RDONLY if number else os.O_WRONLY)
+            os.open(os.devnull, os.O_RDONLY if fd else os.O_WRONLY)
 
 
-class _Printer(io.TextIOWrapper):
+class _SanitizingWriter(io.TextIOWrapper):
     """Text stream that escapes stray control characters. The REPL writes bytes and does its own escaping."""
 
     def write(self, text: str) -> int:
-        super().write(printed(text))
+        super().write(escape_terminal_output(text))
         return len(text)
 
 
-def _writer(file: _Output, old: TextIO | None) -> TextIO:
+def _make_text_stream(file: _StdoutFile, original: TextIO | None) -> TextIO:
     """Wrap `file` with the settings of `original`, replacing unencodable characters with question marks."""
-    if not isinstance(old, io.TextIOWrapper):
-        return _Printer(io.BufferedWriter(file), errors="replace")
-    old.flush()
-    return _Printer(
+    if not isinstance(original, io.TextIOWrapper):
+        return _SanitizingWriter(io.BufferedWriter(file), errors="replace")
+    original.flush()
+    return _SanitizingWriter(
         io.BufferedWriter(file),
-        encoding=old.encoding,
-        errors="replace" if old.errors == "strict" else old.errors,
-        line_buffering=old.line_buffering or old.write_through,
+        encoding=original.encoding,
+        errors="replace" if original.errors == "strict" else original.errors,
+        line_buffering=original.line_buffering or original.write_through,
     )

@@ -6,7 +6,7 @@ from paxos_twisted.common.principal import OPERATOR
 from paxos_twisted.config.config import Config
 
 
-def make_certificates(config: Config, users: Iterable[str] = (), *, anew: bool = False) -> list[str]:
+def ensure_certificates(config: Config, users: Iterable[str] = (), *, renew: bool = False) -> list[str]:
     """Issue any certificates that are missing from `config.cert_dir` or expire soon.
 
     Args:
@@ -21,7 +21,10 @@ def make_certificates(config: Config, users: Iterable[str] = (), *, anew: bool =
         IdentityError: The CA key is missing.
         OSError: The directory is not writable.
     """
-    from paxos_twisted.security.ca import issue  # noqa: PLC0415  # cryptography is slow to import.
+    from paxos_twisted.security.ca import issue_certificates  # noqa: PLC0415  # cryptography is slow to import.
 
-    hosts = {int(node.id): [at.host for at in (node.address, node.http) if at is not None] for node in config.nodes}
-    return issue(config.certs, config.shared.cluster, hosts, (OPERATOR, *users), anew=anew)
+    hosts = {
+        int(node.id): [address.host for address in (node.address, node.http) if address is not None]
+        for node in config.nodes
+    }
+    return issue_certificates(config.cert_dir, config.shared.cluster, hosts, (OPERATOR, *users), force=renew)

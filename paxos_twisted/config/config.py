@@ -11,21 +11,28 @@ from typing import Any, Final
 
 import msgspec
 
-from paxos_twisted.apps.registry import find
+from paxos_twisted.apps.registry import find_application
 from paxos_twisted.common.address import Address, parse_address
 from paxos_twisted.common.limits import CONFIG_BYTES_MAX
-from paxos_twisted.common.parsing import Duration
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.config.render import effective, make_config
-from paxos_twisted.config.schema import PROFILES, ClusterFile, NodeSection, Report, fit, keys_of
-from paxos_twisted.config.validation import check, resolved
+from paxos_twisted.config.render import make_config, render_effective
+from paxos_twisted.config.schema import (
+    PROFILES,
+    ClusterFile,
+    NodeSection,
+    ValidationReport,
+    convert_section,
+    section_keys,
+    settings_field,
+)
+from paxos_twisted.config.validation import resolve_path, validate
 from paxos_twisted.config.yaml_loader import YamlError, parse_yaml
 from paxos_twisted.consensus.epaxos.settings import Settings as EPaxosSettings
-from paxos_twisted.consensus.node_metadata import Standing
+from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.consensus.primary_backup.settings import Settings as PrimaryBackupSettings
 from paxos_twisted.consensus.settings import Settings
-from paxos_twisted.protocol.command import Seat
-from paxos_twisted.security.identity import FOLDER
+from paxos_twisted.protocol.command import MemberInfo
+from paxos_twisted.security.identity import CERT_DIR_NAME
 
 ENGINE_SETTINGS: Final[dict[str, type[Settings]]] = {
     "multipaxos": Settings,
@@ -42,7 +49,7 @@ class ConfigError(Exception):
         super().__init__("\n".join(self.problems))
 
 
-class Shared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Settings that must be identical on all nodes. Peers with different settings reject each other.
 
     Give new fields a default. Defaults are omitted from the digest, so existing clusters keep theirs.
@@ -52,22 +59,22 @@ class Shared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     engine: str
     application: str
     settings: Settings
-    snapshot_every: int
+    snapshot_interval_slots: int
     """The number of slots between snapshots."""
-    session_expiry: int
+    session_ttl_slots: int
     """The number of slots after which an idle session expires."""
-    state_mib: int
+    state_quota_mib: int
     """The size limit for the application state."""
     members: tuple[tuple[NodeId, str], ...]
     """The ID and configured address of every replica, sorted by ID."""
-    reads_take_slots: bool = False
+    reads_use_log: bool = False
     """Whether reads go through the log instead of using ReadIndex. Always true with EPaxos."""
 
     def digest(self) -> str:
         """Return a hash of these settings as 32 hex digits, which peers compare in the handshake."""
-        everything = msgspec.to_builtins(self)
-        del everything["settings"]["limits"]  # Limits are fixed for each release.
-        text = msgspec.json.encode(everything, order="sorted")
+        fields = msgspec.to_builtins(self)
+        del fields["settings"]["limits"]  # Limits are fixed for each release.
+        text = msgspec.json.encode(fields, order="sorted")
         return hashlib.sha256(b"paxos-twisted settings 1\n" + text).hexdigest()[:32]
 
     def digest_without_members(self) -> str:
@@ -75,24 +82,24 @@ class Shared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return msgspec.structs.replace(self, members=()).digest()
 
     @property
-    def terms(self) -> dict[str, str]:
+    def immutable_settings(self) -> dict[str, str]:
         """The settings that must not change during the lifetime of a log.
 
         With different members, two quorums might not intersect. With a different session TTL or quota, a replica that
         replays old slots could reject commands that others executed. [rules 32-36]
         """
-        terms = {
+        immutable_settings = {
             "engine": self.engine,
             "application": self.application,
             "nodes": ", ".join(str(node) for node, _ in self.members),
-            "session_expiry": str(self.session_expiry),
-            "state_mib": str(self.state_mib),
+            "session_ttl_slots": str(self.session_ttl_slots),
+            "state_quota_mib": str(self.state_quota_mib),
         }
         mode = getattr(self.settings, "mode", None)
-        return terms if mode is None else {**terms, "primary_backup.mode": mode}
+        return immutable_settings if mode is None else {**immutable_settings, "primary_backup.mode": mode}
 
 
-class Node(msgspec.Struct, frozen=True, kw_only=True):
+class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The settings of one node."""
 
     id: NodeId
@@ -113,24 +120,24 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
 
     path: Path
     profile: str
-    shared: Shared
-    nodes: tuple[Node, ...]
+    shared: ClusterSettings
+    nodes: tuple[NodeConfig, ...]
     """The nodes, sorted by ID."""
-    is_encrypted: bool = True
+    tls_enabled: bool = True
     """Whether connections are encrypted and authenticated."""
-    has_open_pages: bool = False
+    http_anonymous_read: bool = False
     """Whether read-only HTTP endpoints are accessible without authentication."""
     warnings: tuple[str, ...] = ()
     """Messages about settings that are valid but probably unintended."""
 
-    def effective(self, node_id: int | None = None) -> str:
+    def render_effective(self, node_id: int | None = None) -> str:
         """Render the configuration as YAML, including all defaults."""
-        return effective(self, node_id)
+        return render_effective(self, node_id)
 
     @property
-    def certs(self) -> Path:
+    def cert_dir(self) -> Path:
         """The certificate directory; see `paxos_twisted.security.identity`."""
-        return Path(os.path.abspath(self.path)).parent / FOLDER
+        return Path(os.path.abspath(self.path)).parent / CERT_DIR_NAME
 
     @property
     def settings(self) -> Settings:
@@ -147,7 +154,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         """Each node's host:port, for redirects and peer connections."""
         return {node.id: str(node.address) for node in self.nodes}
 
-    def node(self, node_id: int) -> Node:
+    def node(self, node_id: int) -> NodeConfig:
         """Return the settings of one node.
 
         Raises:
@@ -157,7 +164,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
             if node.id == node_id:
                 return node
         ids = ", ".join(map(str, self.members))
-        raise ConfigError([f"{self.path}: nodes: there is no node {node_id}; the file has {ids}"])
+        raise ConfigError([f"{self.path}: nodes: unknown node {node_id}; expected one of {ids}"])
 
     def with_node(
         self,
@@ -173,23 +180,25 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
             ConfigError: The node is not in the configuration.
         """
         old = self.node(node_id)
-        is_everywhere = http is not None and http.is_wildcard and old.http is not None
-        new = Node(
+        is_wildcard = http is not None and http.is_wildcard and old.http is not None
+        new = NodeConfig(
             id=old.id,
             address=old.address,
             listen=listen or old.listen,
-            http=old.http if is_everywhere else http or old.http,
-            http_listen=http if is_everywhere else None,
+            http=old.http if is_wildcard else http or old.http,
+            http_listen=http if is_wildcard else None,
             data_dir=Path(os.path.abspath(data_dir)) if data_dir else old.data_dir,
         )
         return msgspec.structs.replace(self, nodes=tuple(new if node is old else node for node in self.nodes))
 
     @property
-    def seats(self) -> tuple[Seat, ...]:
+    def member_infos(self) -> tuple[MemberInfo, ...]:
         """The configured members. Their storage IDs are empty because the file does not record them."""
-        return tuple(Seat(node.id, str(node.address), str(node.http or ""), "") for node in self.nodes)
+        return tuple(MemberInfo(node.id, str(node.address), str(node.http or ""), "") for node in self.nodes)
 
-    def seats_of(self, node_id: int, standing: Standing, noted: Sequence[Seat] = ()) -> tuple[Seat, ...]:
+    def resolve_members(
+        self, node_id: int, metadata: NodeMetadata, cached_members: Sequence[MemberInfo] = ()
+    ) -> tuple[MemberInfo, ...]:
         """Return the membership that a node should use, or () if a member's address is unknown.
 
         After the first reconfiguration, the node's `metadata` is authoritative. Until then, the initial members keep
@@ -197,32 +206,34 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         majority, the rest could not decide that change, so the moved nodes follow the file. If it moves exactly half of
         the nodes, all nodes follow the file.
         """
-        if standing.seats or not standing.has_taken_part:
-            return standing.seats or self.seats
-        ids = [node for node, _ in standing.founders]
-        old = {seat.node: seat for seat in noted if seat.node in ids}
-        known = old | {seat.node: seat for seat in self.seats if seat.node in ids}
-        moved = {node: seat for node, seat in old.items() if seat.address != known[node].address}
+        if metadata.members or not metadata.has_participated:
+            return metadata.members or self.member_infos
+        ids = [node for node, _ in metadata.initial_members]
+        cached = {member.node: member for member in cached_members if member.node in ids}
+        resolved_members = cached | {member.node: member for member in self.member_infos if member.node in ids}
+        moved = {node: member for node, member in cached.items() if member.address != resolved_members[node].address}
         if not (2 * len(moved) == len(ids) or (2 * len(moved) > len(ids) and node_id in moved)):
-            known |= moved
-        return tuple(known[node] for node in ids) if len(known) == len(ids) else ()
+            resolved_members |= moved
+        return tuple(resolved_members[node] for node in ids) if len(resolved_members) == len(ids) else ()
 
-    def with_seats(self, node_id: int, seats: Sequence[Seat]) -> "Config":
+    def with_members(self, node_id: int, member_infos: Sequence[MemberInfo]) -> "Config":
         """Return a copy with the given membership, keeping the local settings of node `node_id`.
 
         If that node is not a member, the configuration is returned unchanged.
         """
-        if all(seat.node != node_id for seat in seats):
+        if all(member.node != node_id for member in member_infos):
             return self
-        own = self.node(node_id)
+        local_node = self.node(node_id)
         nodes = []
-        for seat in sorted(seats, key=lambda seat: seat.node):
-            address = parse_address(seat.address)
-            http = parse_address(seat.http) if seat.http else None
+        for member in sorted(member_infos, key=lambda member: member.node):
+            address = parse_address(member.address)
+            http = parse_address(member.http) if member.http else None
             nodes.append(
-                own
-                if seat.node == node_id
-                else Node(id=seat.node, address=address, listen=address, http=http, data_dir=own.data_dir)
+                local_node
+                if member.node == node_id
+                else NodeConfig(
+                    id=member.node, address=address, listen=address, http=http, data_dir=local_node.data_dir
+                )
             )
         members = tuple((node.id, str(node.address)) for node in nodes)
         return msgspec.structs.replace(
@@ -237,21 +248,21 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         """
         node = self.node(node_id)
         index = self.nodes.index(node)
-        where = f"{self.path}: data_dir of node {node_id} (nodes[{index}])"
-        folder = node.data_dir
-        if os.path.lexists(folder):  # Unlike Path.exists, this never raises.
-            if not os.path.isdir(folder):
-                raise ConfigError([f"{where}: {folder} is not a directory"])
-            if not os.access(folder, os.R_OK | os.W_OK | os.X_OK):
-                raise ConfigError([f"{where}: directory {folder} cannot be read and written by this user"])
+        prefix = f"{self.path}: data_dir of node {node_id} (nodes[{index}])"
+        directory = node.data_dir
+        if os.path.lexists(directory):  # Unlike Path.exists, this never raises.
+            if not os.path.isdir(directory):
+                raise ConfigError([f"{prefix}: {directory} is not a directory"])
+            if not os.access(directory, os.R_OK | os.W_OK | os.X_OK):
+                raise ConfigError([f"{prefix}: directory {directory} cannot be read and written by this user"])
             return
         # Initialization creates missing directories.
-        above = next(path for path in folder.parents if os.path.lexists(path))
-        missing = folder.relative_to(above)
-        if not os.path.isdir(above):
-            raise ConfigError([f"{where}: {missing} cannot be created in {above}, which is not a directory"])
-        if not os.access(above, os.W_OK | os.X_OK):
-            raise ConfigError([f"{where}: {missing} cannot be created in {above}: no permission to write there"])
+        ancestor = next(path for path in directory.parents if os.path.lexists(path))
+        missing = directory.relative_to(ancestor)
+        if not os.path.isdir(ancestor):
+            raise ConfigError([f"{prefix}: {missing} cannot be created in {ancestor}, which is not a directory"])
+        if not os.access(ancestor, os.W_OK | os.X_OK):
+            raise ConfigError([f"{prefix}: {missing} cannot be created in {ancestor}: permission denied"])
 
 
 def load(path: str | os.PathLike[str]) -> Config:
@@ -269,7 +280,7 @@ def load(path: str | os.PathLike[str]) -> Config:
     except ValueError as error:  # The path contains a NUL byte.
         raise ConfigError([f"{name!r}: cannot be read: {error}"]) from error
     if len(data) > CONFIG_BYTES_MAX:
-        raise ConfigError([f"{name}: longer than {CONFIG_BYTES_MAX} bytes; this is no cluster configuration"])
+        raise ConfigError([f"{name}: file exceeds the limit of {CONFIG_BYTES_MAX} bytes"])
     try:
         text = data.decode()
     except UnicodeDecodeError as error:
@@ -292,71 +303,69 @@ def parse(text: str, name: str = "cluster.yml") -> Config:
         raise ConfigError([f"{name}: the file is empty; docs/configuration.md shows an example"])
     if not (isinstance(value, dict) and value.keys() & set(ClusterFile.__struct_fields__)):
         # The file could be a private key, so do not quote its contents.
-        raise ConfigError([f"{name}: this is no cluster configuration; docs/configuration.md shows an example"])
-    report = Report(name, lines)
-    file: ClusterFile | None = fit(ClusterFile, value, (), report)
-    config = None if file is None else _checked(file, Path(os.path.abspath(name)), name, report)
+        raise ConfigError([f"{name}: not a cluster configuration; docs/configuration.md shows an example"])
+    report = ValidationReport(name, lines)
+    file: ClusterFile | None = convert_section(ClusterFile, value, (), report)
+    config = None if file is None else _build_config(file, Path(os.path.abspath(name)), name, report)
     if report.errors or config is None:
         raise ConfigError(report.errors)
     return config
 
 
-def _checked(file: ClusterFile, path: Path, name: str, report: Report) -> Config | None:
+def _build_config(file: ClusterFile, path: Path, name: str, report: ValidationReport) -> Config | None:
     """Run cross-field validation and build the configuration, or return None if there are errors."""
-    settings = _settings(file)
-    check(file, settings, path.parent, report)
+    settings = _build_engine_settings(file)
+    validate(file, settings, path.parent, report)
     if report.errors:
         return None
-    app = find(file.application, path.parent)
+    app = find_application(file.application, path.parent)
     assert app is not None
-    nodes = tuple(sorted((_node(section, path.parent) for section in file.nodes), key=lambda node: node.id))
-    do_reads_take_slots = file.reads_take_slots
-    if do_reads_take_slots is None:
-        do_reads_take_slots = file.engine == "epaxos" or PROFILES[file.profile].reads_take_slots
-    shared = Shared(
+    nodes = tuple(
+        sorted((_build_node_config(section, path.parent) for section in file.nodes), key=lambda node: node.id)
+    )
+    read_mode = file.read_mode or ("log" if file.engine == "epaxos" else PROFILES[file.profile].read_mode)
+    shared = ClusterSettings(
         cluster=file.cluster,
         engine=file.engine,
         application=app.name,
         settings=settings,
-        snapshot_every=file.snapshot_every,
-        session_expiry=file.session_expiry,
-        state_mib=file.state_mib,
+        snapshot_interval_slots=file.snapshot_interval_slots,
+        session_ttl_slots=file.session_ttl_slots,
+        state_quota_mib=file.state_quota_mib,
         members=tuple((node.id, str(node.address)) for node in nodes),
-        reads_take_slots=do_reads_take_slots,
+        reads_use_log=read_mode == "log",
     )
     return Config(
         path=Path(name),
         profile=file.profile,
         shared=shared,
         nodes=nodes,
-        is_encrypted=file.security == "tls",
-        has_open_pages=file.pages == "open",
-        bench_metrics_port=file.bench_metrics_port,
+        tls_enabled=file.security == "tls",
+        http_anonymous_read=file.http_anonymous_read,
         warnings=tuple(report.warnings),
     )
 
 
-def _settings(file: ClusterFile) -> Settings:
+def _build_engine_settings(file: ClusterFile) -> Settings:
     """Build the engine's settings from the file, with defaults from the profile."""
-    told: dict[str, Any] = {"alpha": file.alpha}
-    for section in (file.detector, file.timeouts, getattr(file, file.engine.replace("-", "_"))):
-        for name, key in keys_of(type(section)).items():
-            told[f"{name}_ms" if key.kind is Duration else name] = getattr(section, name)
-    if file.engine == "epaxos":  # it has no leader: no policy for choosing one
-        del told["policy"]
     profile = PROFILES[file.profile]
-    told = {name: getattr(profile, name) if value is None else value for name, value in told.items()}
-    return ENGINE_SETTINGS[file.engine](**told)
+    values: dict[str, Any] = {"alpha": file.alpha or profile.alpha}
+    for section in (file.failure_detector, file.timeouts, getattr(file, file.engine.replace("-", "_"))):
+        for name, key in section_keys(type(section)).items():
+            values[settings_field(name, key)] = getattr(section, name)
+    if file.engine != "epaxos":  # EPaxos has no leader election.
+        values["policy"] = file.leader_election or profile.leader_election
+    return ENGINE_SETTINGS[file.engine](**values)
 
 
-def _node(section: NodeSection, folder: Path) -> Node:
-    return Node(
+def _build_node_config(section: NodeSection, directory: Path) -> NodeConfig:
+    return NodeConfig(
         id=NodeId(section.id),
         address=section.address,
         listen=section.address,
         http=section.http,
-        data_dir=resolved(folder, section.data_dir),
+        data_dir=resolve_path(directory, section.data_dir),
     )
 
 
-__all__ = ["Config", "ConfigError", "Node", "Shared", "load", "make_config", "parse"]
+__all__ = ["ClusterSettings", "Config", "ConfigError", "NodeConfig", "load", "make_config", "parse"]

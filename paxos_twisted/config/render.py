@@ -14,7 +14,13 @@ from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.limits import NODES_MAX
 from paxos_twisted.common.parsing import Duration, format_duration
-from paxos_twisted.config.schema import ClusterFile, DetectorSection, TimeoutsSection, keys_of
+from paxos_twisted.config.schema import (
+    ClusterFile,
+    FailureDetectorSection,
+    TimeoutsSection,
+    section_keys,
+    settings_field,
+)
 from paxos_twisted.consensus.settings import Settings
 
 if TYPE_CHECKING:
@@ -24,48 +30,48 @@ HTTP_PORT_OFFSET = 100
 """The offset from a node's peer port to its HTTP port in generated configurations."""
 
 
-def effective(config: Config, node_id: int | None = None) -> str:
+def render_effective(config: Config, node_id: int | None = None) -> str:
     """Render the configuration as loadable YAML, including all defaults.
 
     A --listen override has no configuration key, so it appears as a comment.
     """
     shared, settings = config.shared, config.settings
-    head = [f"# {config.path}: effective configuration" + (f" of node {node_id}" if node_id is not None else "")]
-    head += [f"# digest {shared.digest()} (equal on all nodes)"]
-    head += [f"# warning: {warning}" for warning in config.warnings]
-    head += [f"# node {node.id} listens on {node.listen}" for node in config.nodes if node.listen != node.address]
-    detector = _section(DetectorSection, settings)
-    if shared.engine != "multipaxos":  # primary-backup has one policy and epaxos none: they refuse the key
-        del detector["policy"]
-    own = shared.engine.replace("-", "_")
+    header = [f"# {config.path}: effective configuration" + (f" of node {node_id}" if node_id is not None else "")]
+    header += [f"# digest {shared.digest()} (equal on all nodes)"]
+    header += [f"# warning: {warning}" for warning in config.warnings]
+    header += [f"# node {node.id} listens on {node.listen}" for node in config.nodes if node.listen != node.address]
+    engine_key = shared.engine.replace("-", "_")
     keys: dict[str, object] = {
         "cluster": shared.cluster,
         "engine": shared.engine,
-        "application": APPLICATIONS[shared.application].place,
+        "application": APPLICATIONS[shared.application].spec,
         "profile": config.profile,
         **({} if shared.engine == "epaxos" else {"alpha": settings.alpha}),
-        "detector": detector,
-        "timeouts": _section(TimeoutsSection, settings),
-        own: _section(keys_of(ClusterFile)[own].kind, settings),
-        "snapshot_every": shared.snapshot_every,
-        "session_expiry": shared.session_expiry,
-        "state_mib": shared.state_mib,
-        "reads_take_slots": shared.reads_take_slots,
-        "security": "tls" if config.is_encrypted else "clear",
-        "pages": "open" if config.has_open_pages else "closed",
+        **({"leader_election": settings.policy} if shared.engine == "multipaxos" else {}),
+        "failure_detector": _section_values(FailureDetectorSection, settings),
+        "timeouts": _section_values(TimeoutsSection, settings),
+        engine_key: _section_values(section_keys(ClusterFile)[engine_key].value_type, settings),
+        "snapshot_interval_slots": shared.snapshot_interval_slots,
+        "session_ttl_slots": shared.session_ttl_slots,
+        "state_quota_mib": shared.state_quota_mib,
+        "read_mode": "log" if shared.reads_use_log else "read-index",
+        "security": "tls" if config.tls_enabled else "plaintext",
+        "http_anonymous_read": config.http_anonymous_read,
     }
     if config.bench_metrics_port is not None:
         keys["bench_metrics_port"] = config.bench_metrics_port
     lines = [f"{name}: {as_yaml(value)}" for name, value in keys.items()]
-    lines += ["nodes:", *(_node(node.id, node.address, node.http, str(node.data_dir)) for node in config.nodes)]
-    return "\n".join([*head, *lines, ""])
+    lines += ["nodes:", *(_format_node(node.id, node.address, node.http, str(node.data_dir)) for node in config.nodes)]
+    return "\n".join([*header, *lines, ""])
 
 
-def _section(section: type[msgspec.Struct], settings: Settings) -> dict[str, object]:
+def _section_values(section: type[msgspec.Struct], settings: Settings) -> dict[str, object]:
     """Return the effective value of each key in a section."""
     return {
-        name: format_duration(getattr(settings, f"{name}_ms")) if key.kind is Duration else getattr(settings, name)
-        for name, key in keys_of(section).items()
+        name: format_duration(getattr(settings, settings_field(name, key)))
+        if key.value_type is Duration
+        else getattr(settings, name)
+        for name, key in section_keys(section).items()
     }
 
 
@@ -81,7 +87,7 @@ def make_config(
     hosts: Sequence[str] = ("127.0.0.1",),
     ports: Sequence[tuple[int, int]] | None = None,
     nodes: int | None = None,
-    more: str = "",
+    extra_yaml: str = "",
 ) -> str:
     """Generate the YAML configuration for a cluster of 2f+1 nodes.
 
@@ -106,37 +112,37 @@ def make_config(
         raise ValueError(f"f = {f}: f must be in 0..{(NODES_MAX - 1) // 2}, for 2f+1 nodes")
     pairs = ports or [(base_port + i, base_port + HTTP_PORT_OFFSET + i) for i in range(1, count + 1)]
     if len(pairs) != count:
-        raise ValueError(f"{len(pairs)} pairs of ports for {count} nodes")
+        raise ValueError(f"expected {count} pairs of ports, got {len(pairs)}")
     lines = [
-        f"# {count} nodes: {(count - 1) // 2} of them may fail. docs/configuration.md explains every key.",
-        f"cluster: {_text(cluster)}",
+        f"# {count} nodes, failure tolerance {(count - 1) // 2}. docs/configuration.md explains every key.",
+        f"cluster: {_quote(cluster)}",
         f"engine: {engine}",
-        f"application: {_text(APPLICATIONS[application].place)}",
+        f"application: {_quote(APPLICATIONS[application].spec)}",
         f"profile: {profile}",
-        *more.splitlines(),
+        *extra_yaml.splitlines(),
         "nodes:",
     ]
     for i, (port, http_port) in enumerate(pairs, 1):
         host = hosts[(i - 1) % len(hosts)]
-        lines.append(_node(i, Address(host, port), Address(host, http_port), f"{directory}/{i}"))
+        lines.append(_format_node(i, Address(host, port), Address(host, http_port), f"{directory}/{i}"))
     return "\n".join([*lines, ""])
 
 
-def _node(node_id: int, address: Address, http: Address | None, data_dir: str) -> str:
-    web = f"http: {_text(str(http))}, " if http else ""
-    return f"  - {{id: {node_id}, address: {_text(str(address))}, {web}data_dir: {_text(data_dir)}}}"
+def _format_node(node_id: int, address: Address, http: Address | None, data_dir: str) -> str:
+    http_field = f"http: {_quote(str(http))}, " if http else ""
+    return f"  - {{id: {node_id}, address: {_quote(str(address))}, {http_field}data_dir: {_quote(data_dir)}}}"
 
 
 def as_yaml(value: object) -> str:
     """Format a value as single-line YAML."""
     if isinstance(value, dict):
-        return "{" + ", ".join(f"{name}: {as_yaml(part)}" for name, part in value.items()) + "}"
+        return "{" + ", ".join(f"{name}: {as_yaml(item)}" for name, item in value.items()) + "}"
     if isinstance(value, bool):
         return "true" if value else "false"
-    return _text(value) if isinstance(value, str) else str(value)
+    return _quote(value) if isinstance(value, str) else str(value)
 
 
-def _text(text: str) -> str:
+def _quote(text: str) -> str:
     """Format a string as a YAML scalar, quoting it unless it is unambiguous."""
     if re.fullmatch(r"[A-Za-z/][A-Za-z0-9_./-]*|[0-9.]+:[0-9]+|[0-9]+(ms|s|m)", text) and text not in (
         "true",

@@ -22,7 +22,7 @@ import msgspec
 
 from paxos_twisted.common.types import NodeId, Round, Slot
 from paxos_twisted.consensus.events import Event
-from paxos_twisted.consensus.read_index import Lead
+from paxos_twisted.consensus.read_index import LeaderClaim
 from paxos_twisted.consensus.records import Record
 from paxos_twisted.protocol.command import cut_run
 
@@ -43,7 +43,7 @@ class DiskState(Enum):
     FULL = "full"
 
 
-class LogDamaged(Exception):
+class LogCorruptError(Exception):
     """The engine cannot safely resume from the recovered log, so the node must not start."""
 
 
@@ -52,7 +52,7 @@ class Batch(msgspec.Struct, frozen=True, gc=False):
 
     body: bytes
     count: int
-    is_whole: bool = False
+    avoid_split: bool = False
     """Whether to wait until the whole batch fits in the window. A batch larger than the window is still split."""
 
 
@@ -63,14 +63,14 @@ class DecidedRun(msgspec.Struct, frozen=True, gc=False):
     count: int
     body: bytes
 
-    def cut(self, at: Slot) -> "tuple[DecidedRun, DecidedRun]":
+    def split(self, boundary: Slot) -> "tuple[DecidedRun, DecidedRun]":
         """Split the run in two, with the second part starting at `boundary`."""
-        head = at - self.slot
-        below, above = cut_run(self.body, self.count, head)
-        return DecidedRun(self.slot, head, below), DecidedRun(at, self.count - head, above)
+        head_count = boundary - self.slot
+        below, above = cut_run(self.body, self.count, head_count)
+        return DecidedRun(self.slot, head_count, below), DecidedRun(boundary, self.count - head_count, above)
 
 
-class Returned(msgspec.Struct, frozen=True, gc=False):
+class ReturnedBatch(msgspec.Struct, frozen=True, gc=False):
     """A batch that the engine has rejected or abandoned."""
 
     batch: Batch
@@ -92,7 +92,7 @@ class Output:
         "returned",
         "sends",
         "sends_after",
-        "snapshot_wanted_by",
+        "snapshot_requesters",
         "write_no",
     )
 
@@ -105,9 +105,9 @@ class Output:
         self.sends_after: list[tuple[int, tuple[NodeId, ...], Any]] = []
         """Tuples of `(write_no, receivers, message)` in write order, where `0 < write_no <= self.write_no`."""
         self.decided: list[DecidedRun] = []
-        self.returned: list[Returned] = []
+        self.returned: list[ReturnedBatch] = []
         self.events: list[Event] = []
-        self.snapshot_wanted_by: list[NodeId] = []
+        self.snapshot_requesters: list[NodeId] = []
         """Peers that requested compacted slots and need a snapshot."""
         self.is_partial = False
         """Whether non-urgent work was deferred to the next `take_output`."""
@@ -123,17 +123,17 @@ class Output:
             or self.decided
             or self.returned
             or self.events
-            or self.snapshot_wanted_by
+            or self.snapshot_requesters
         )
 
 
-class OwnPart(Protocol):
+class PartialOrderEngine(Protocol):
     """Additional interface for engines whose replicas may apply commands in different orders.
 
     For these engines, a log position gives the number of applied commands but does not identify them.
     """
 
-    def snapshot_part(self) -> bytes:
+    def snapshot_state(self) -> bytes:
         """Serialize the engine state to include in a snapshot.
 
         Returns:
@@ -141,7 +141,7 @@ class OwnPart(Protocol):
         """
         ...
 
-    def accepts_snapshot(self, part: bytes) -> bool:
+    def accepts_snapshot(self, engine_state: bytes) -> bool:
         """Check whether a peer's snapshot can be installed.
 
         Args:
@@ -152,7 +152,7 @@ class OwnPart(Protocol):
         """
         ...
 
-    def on_installed(self, slot: Slot, part: bytes) -> None:
+    def on_installed(self, slot: Slot, engine_state: bytes) -> None:
         """Resume from a peer's snapshot, which is now installed and durable.
 
         Args:
@@ -161,7 +161,7 @@ class OwnPart(Protocol):
         """
         ...
 
-    def coverage(self) -> str:
+    def executed_set_hash(self) -> str:
         """Identify the set of executed commands.
 
         Returns:
@@ -179,7 +179,7 @@ class Engine(Protocol):
     name: str
     message_type: Any
     """The union of the engine's message types, for the codec."""
-    told_bytes: int
+    catch_up_bytes_sent: int
     """Total size of the catch-up replies that reached the size limit, a sign that a peer is far behind."""
 
     def on_message(self, src: NodeId, message: Any) -> None:
@@ -240,7 +240,7 @@ class Engine(Protocol):
         ...
 
     @property
-    def takes_commands(self) -> bool:
+    def accepts_proposals(self) -> bool:
         """Whether this node currently accepts proposals."""
         ...
 
@@ -250,12 +250,12 @@ class Engine(Protocol):
         ...
 
     @property
-    def lead(self) -> Lead | None:
+    def leader_claim(self) -> LeaderClaim | None:
         """The claim that ReadIndex must confirm if this node is the leader, and None otherwise."""
         ...
 
     @property
-    def waiting(self) -> int:
+    def pending_count(self) -> int:
         """The number of locally proposed commands that are not yet decided."""
         ...
 
@@ -265,11 +265,11 @@ class Engine(Protocol):
         ...
 
     @property
-    def lack(self) -> str:
+    def not_ready_reason(self) -> str:
         """The reason this node has not caught up with a quorum, or "" if it has."""
         ...
 
-    def begin_under(self, leader: NodeId) -> None:
+    def set_initial_leader(self, leader: NodeId) -> None:
         """Designate the first leader of a new log.
 
         All nodes must be given the same leader, and no node may be given it twice, even across restarts.
@@ -306,7 +306,7 @@ class Engine(Protocol):
         """
         ...
 
-    def take_output(self, *, at_once: bool = False) -> Output:
+    def take_output(self, *, urgent_only: bool = False) -> Output:
         """Return and clear the pending output.
 
         Args:

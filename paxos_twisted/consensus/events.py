@@ -13,7 +13,7 @@ class LeaderChanged(msgspec.Struct, frozen=True, tag=True):
     rnd: Round
     cause: str
     """One of start, suspect, restore, handover, round (a higher round was seen) or quorum (quorum was lost)."""
-    silent_ms: int = 0
+    unresponsive_ms: int = 0
     """Time since the last contact with the lost leader."""
 
 
@@ -23,7 +23,7 @@ class Suspected(msgspec.Struct, frozen=True, tag=True):
     node: NodeId
     cause: str
     """Either "timeout" or "link" (the connection was lost and reconnection was refused)."""
-    silent_ms: int = 0
+    unresponsive_ms: int = 0
     """Time since the node's last reply."""
 
 
@@ -55,7 +55,7 @@ class Phase1Ended(msgspec.Struct, frozen=True, tag=True):
     noops: int
 
 
-class FillEnded(msgspec.Struct, frozen=True, tag=True):
+class ReproposalFinished(msgspec.Struct, frozen=True, tag=True):
     """All slots that the new leader had to re-propose after phase 1 are decided."""
 
     rnd: Round
@@ -69,7 +69,7 @@ class SteppedDown(msgspec.Struct, frozen=True, tag=True):
     """One of round, quorum, disk-full, disk-slow, requested, stopping, reconfigured or stall."""
 
 
-class Healed(msgspec.Struct, frozen=True, tag=True):
+class RecordRepaired(msgspec.Struct, frozen=True, tag=True):
     """Corrupt log records are repaired: the values up to `slot` are known again."""
 
     slot: Slot
@@ -82,23 +82,23 @@ class StateDiverged(msgspec.Struct, frozen=True, tag=True):
     slot: Slot
 
 
-class ViewAsked(msgspec.Struct, frozen=True, tag=True):
+class ViewChangeRequested(msgspec.Struct, frozen=True, tag=True):
     """Primary-backup: this node has requested a new view with itself as the primary."""
 
-    epoch: int
+    view_number: int
     backups: tuple[NodeId, ...]
 
 
 class ViewChanged(msgspec.Struct, frozen=True, tag=True):
     """Primary-backup: a new view is active, in which `primary` commits what it and all `backups` have stored."""
 
-    epoch: int
+    view_number: int
     primary: NodeId
     backups: tuple[NodeId, ...]
     """The backups, in order of succession."""
 
 
-class LineDiverged(msgspec.Struct, frozen=True, tag=True):
+class SplitBrainDetected(msgspec.Struct, frozen=True, tag=True):
     """Primary-backup in no-partitions mode: two primaries have committed different commands.
 
     This node committed the slots from `slot` to `adu`, which are missing on `node`, the primary of a later view. This
@@ -127,27 +127,27 @@ class InstanceRecovered(msgspec.Struct, frozen=True, tag=True):
     """Either "commands" or "noop"."""
 
 
-class Waiting(msgspec.Struct, frozen=True, tag=True):
+class JoinPending(msgspec.Struct, frozen=True, tag=True):
     """This node cannot participate yet, for the given human-readable `reason`."""
 
-    why: str
+    reason: str
 
 
 class Joined(msgspec.Struct, frozen=True, tag=True):
     """All peers have admitted this node, either at bootstrap or after verifying a copied data directory."""
 
 
-class PeerRefused(msgspec.Struct, frozen=True, tag=True):
+class PeerRejected(msgspec.Struct, frozen=True, tag=True):
     """This node has rejected peer `node`, for the given human-readable `reason`."""
 
     node: NodeId
-    why: str
+    reason: str
 
 
-class Shut(msgspec.Struct, frozen=True, tag=True):
+class NodeFenced(msgspec.Struct, frozen=True, tag=True):
     """This node is permanently excluded from consensus, for example because it has lost durable state."""
 
-    why: str
+    reason: str
 
 
 Event = (
@@ -157,18 +157,18 @@ Event = (
     | CampaignStarted
     | Phase1Started
     | Phase1Ended
-    | FillEnded
+    | ReproposalFinished
     | SteppedDown
-    | Healed
+    | RecordRepaired
     | StateDiverged
-    | ViewAsked
+    | ViewChangeRequested
     | ViewChanged
-    | LineDiverged
+    | SplitBrainDetected
     | RecoveryStarted
     | InstanceRecovered
     | ApplicationFailed
-    | Waiting
+    | JoinPending
     | Joined
-    | PeerRefused
-    | Shut
+    | PeerRejected
+    | NodeFenced
 )

@@ -15,23 +15,23 @@ import msgspec
 from paxos_twisted.common.types import NodeId, Round, Slot
 
 
-class Confirm(msgspec.Struct, array_like=True, tag=207, frozen=True, gc=False):
+class ConfirmLeader(msgspec.Struct, array_like=True, tag=207, frozen=True, gc=False):
     """The leader's request to confirm that the receiver has seen no round higher than `rnd`."""
 
     sender: NodeId
     rnd: Round
-    number: int
+    request_id: int
     """The ID to echo in the reply. See `ReadIndex.request_id`."""
 
 
-class Confirmed(msgspec.Struct, array_like=True, tag=208, frozen=True, gc=False):
+class ConfirmLeaderReply(msgspec.Struct, array_like=True, tag=208, frozen=True, gc=False):
     """A confirmation of leadership. A node that has seen a higher round does not reply."""
 
     sender: NodeId
-    number: int
+    request_id: int
 
 
-class Where(msgspec.Struct, array_like=True, tag=209, frozen=True, gc=False):
+class ReadIndex(msgspec.Struct, array_like=True, tag=209, frozen=True, gc=False):
     """A request for the slot that the sender must apply before it serves its pending reads.
 
     It also confirms that the sender has seen no round higher than `rnd`.
@@ -39,22 +39,22 @@ class Where(msgspec.Struct, array_like=True, tag=209, frozen=True, gc=False):
 
     sender: NodeId
     rnd: Round
-    number: int
+    request_id: int
     """A counter of the sender's requests. A reply to an earlier request is not valid for later reads."""
 
 
-class ReadFrom(msgspec.Struct, array_like=True, tag=210, frozen=True, gc=False):
+class ReadIndexReply(msgspec.Struct, array_like=True, tag=210, frozen=True, gc=False):
     """The read index: the receiver may serve its reads once it has applied `slot`."""
 
     sender: NodeId
-    number: int
+    request_id: int
     slot: Slot
 
 
-ReadingMessage = Confirm | Confirmed | Where | ReadFrom
+ReadIndexMessage = ConfirmLeader | ConfirmLeaderReply | ReadIndex | ReadIndexReply
 
 
-class Lead(NamedTuple):
+class LeaderClaim(NamedTuple):
     """A leader's round and read index, which are valid only if enough peers confirm them afterward."""
 
     rnd: Round
@@ -62,5 +62,5 @@ class Lead(NamedTuple):
     """An upper bound on the slots decided in earlier rounds or acknowledged by this node."""
     voters: tuple[NodeId, ...]
     """The peers that can confirm the claim."""
-    needed: int
+    required_acks: int
     """The number of confirmations that rules out a leader in a higher round."""

@@ -18,21 +18,23 @@ from paxos_twisted.common.types import Slot
 READY_LAG_MS = 1000
 """Maximum lag of a ready node. It is measured in time because the rate of slots varies widely with load."""
 
-Progress = tuple[Slot, ...]
+ProgressVector = tuple[Slot, ...]
 """A node's last slot in each log. EPaxos has one log per replica, and the other engines have one in total."""
 
 
-class Readiness:
+class ReadinessTracker:
     """Tracker for this node's lag behind its connected peers. Times are in engine time."""
 
     def __init__(self) -> None:
-        self.lack = "this node has just started"
+        self.not_ready_reason = "this node has just started"
         """The reason this node is not ready, or "" if it is."""
-        self._level_ms: int | None = None  # This node has all that its peers had at this time.
-        self._mark: Progress = ()  # Peer progress that this node has yet to reach.
-        self._marked_ms = 0
+        self._caught_up_as_of_ms: int | None = None  # This node has all that its peers had at this time.
+        self._watermark: ProgressVector = ()  # Peer progress that this node has yet to reach.
+        self._watermark_ms = 0
 
-    def look(self, own: Progress, told: Collection[Progress], needed: int, now_ms: int) -> None:
+    def update(
+        self, local: ProgressVector, peer_progress: Collection[ProgressVector], min_peers: int, now_ms: int
+    ) -> None:
         """Recompute `not_ready_reason`.
 
         Args:
@@ -41,23 +43,23 @@ class Readiness:
             min_peers: The number of reports required.
             now_ms: The engine time.
         """
-        if len(told) < needed:
-            self._level_ms, self._mark = None, ()
-            self.lack = (
-                f"{len(told)} other nodes have said how far they are, and this node needs to hear it from {needed}"
+        if len(peer_progress) < min_peers:
+            self._caught_up_as_of_ms, self._watermark = None, ()
+            self.not_ready_reason = (
+                f"only {len(peer_progress)} of the required {min_peers} peers have reported their progress"
             )
             return
-        newest = tuple(map(max, own, *told)) if told else own
-        if own == newest:
-            self._level_ms, self._mark = now_ms, ()
-        elif not self._mark:
-            self._mark, self._marked_ms = newest, now_ms
-        elif all(have >= wanted for have, wanted in zip(own, self._mark, strict=True)):
-            self._level_ms = self._marked_ms
-            self._mark, self._marked_ms = newest, now_ms
-        if self._level_ms is not None and now_ms - self._level_ms <= READY_LAG_MS:
-            self.lack = ""
+        highest = tuple(map(max, local, *peer_progress)) if peer_progress else local
+        if local == highest:
+            self._caught_up_as_of_ms, self._watermark = now_ms, ()
+        elif not self._watermark:
+            self._watermark, self._watermark_ms = highest, now_ms
+        elif all(slot >= target for slot, target in zip(local, self._watermark, strict=True)):
+            self._caught_up_as_of_ms = self._watermark_ms
+            self._watermark, self._watermark_ms = highest, now_ms
+        if self._caught_up_as_of_ms is not None and now_ms - self._caught_up_as_of_ms <= READY_LAG_MS:
+            self.not_ready_reason = ""
         else:
-            self.lack = (
-                f"this node lacks {sum(newest) - sum(own)} of the {sum(newest) + len(newest)} slots that others have"
+            self.not_ready_reason = (
+                f"this node is missing {sum(highest) - sum(local)} of {sum(highest) + len(highest)} slots"
             )

@@ -7,10 +7,10 @@ the node must abstain until the record is repaired. [Protocol-Aware Recovery, se
 import msgspec
 
 from paxos_twisted.common.types import NO_ROUND, NO_SLOT, NodeId, Round, Slot
-from paxos_twisted.consensus.node_metadata import Standing
+from paxos_twisted.consensus.node_metadata import NodeMetadata
 
 
-class Header(msgspec.Struct, array_like=True, frozen=True, gc=False):
+class RecordHeader(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The slots and round that a record applies to. `slot` is `NO_SLOT` if it applies to no particular slot."""
 
     slot: Slot = NO_SLOT
@@ -18,18 +18,18 @@ class Header(msgspec.Struct, array_like=True, frozen=True, gc=False):
     rnd: Round = NO_ROUND
 
 
-class Promised(msgspec.Struct, array_like=True, tag=1, frozen=True, gc=False):
+class PromiseRecord(msgspec.Struct, array_like=True, tag=1, frozen=True, gc=False):
     """The acceptor's promise for round `rnd`. [Paxos Made Simple, 2.2, phase 1b]"""
 
     rnd: Round
 
     @property
-    def header(self) -> Header:
+    def header(self) -> RecordHeader:
         """A header with the round only, so that the promise survives corruption of the record."""
-        return Header(rnd=self.rnd)
+        return RecordHeader(rnd=self.rnd)
 
 
-class Voted(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False):
+class VoteRecord(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False):
     """The acceptor's promise for `rnd` and its vote for `count` slots. [Paxos Made Simple, 2.2, phase 2b]"""
 
     rnd: Round
@@ -43,12 +43,12 @@ class Voted(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False):
     """
 
     @property
-    def header(self) -> Header:
+    def header(self) -> RecordHeader:
         """The slots and the round of the vote."""
-        return Header(self.slot, self.count, self.rnd)
+        return RecordHeader(self.slot, self.count, self.rnd)
 
 
-class Chosen(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False):
+class DecisionRecord(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False):
     """Decided values that this node did not vote for in the deciding round or a higher one."""
 
     slot: Slot
@@ -56,23 +56,23 @@ class Chosen(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False):
     values: bytes
 
     @property
-    def header(self) -> Header:
+    def header(self) -> RecordHeader:
         """A header with the slots only, because a decision has no round."""
-        return Header(self.slot, self.count)
+        return RecordHeader(self.slot, self.count)
 
 
-class Reached(msgspec.Struct, array_like=True, tag=4, frozen=True, gc=False):
+class AduRecord(msgspec.Struct, array_like=True, tag=4, frozen=True, gc=False):
     """A marker that all slots up to `adu` are decided and stored locally. See `VoteRecord.adu`."""
 
     adu: Slot
 
     @property
-    def header(self) -> Header:
+    def header(self) -> RecordHeader:
         """An empty header, because losing this record does not affect safety."""
-        return Header()
+        return RecordHeader()
 
 
-class SnapshotPiece(msgspec.Struct, array_like=True, tag=6, frozen=True, gc=False):
+class SnapshotChunkRecord(msgspec.Struct, array_like=True, tag=6, frozen=True, gc=False):
     """One chunk of the snapshot at `slot`. It takes effect only with a `SnapshotCompleteRecord`."""
 
     slot: Slot
@@ -80,15 +80,15 @@ class SnapshotPiece(msgspec.Struct, array_like=True, tag=6, frozen=True, gc=Fals
     data: bytes
 
 
-class SnapshotTaken(msgspec.Struct, array_like=True, tag=7, frozen=True, gc=False):
+class SnapshotCompleteRecord(msgspec.Struct, array_like=True, tag=7, frozen=True, gc=False):
     """A marker that all chunks of the snapshot at `slot` are written, so it replaces the previous snapshot."""
 
     slot: Slot
-    pieces: int
+    chunk_count: int
     digest: str
 
 
-class Truncated(msgspec.Struct, array_like=True, tag=8, frozen=True, gc=False):
+class TruncationRecord(msgspec.Struct, array_like=True, tag=8, frozen=True, gc=False):
     """An instruction to delete the log records that apply only to slots up to `slot`.
 
     A durable snapshot covers those slots, and later records repeat any other state to retain, such as the promised
@@ -98,7 +98,7 @@ class Truncated(msgspec.Struct, array_like=True, tag=8, frozen=True, gc=False):
     slot: Slot
 
 
-class Bridge(msgspec.Struct, array_like=True, tag=9, frozen=True, gc=False, forbid_unknown_fields=True):
+class EpochTransitionRecord(msgspec.Struct, array_like=True, tag=9, frozen=True, gc=False, forbid_unknown_fields=True):
     """The boundary between the logs of two epochs.
 
     All earlier log records are deleted. The snapshot is retained, and `runs` covers the slots from there to the
@@ -108,16 +108,16 @@ class Bridge(msgspec.Struct, array_like=True, tag=9, frozen=True, gc=False, forb
     snapshot: Slot
     runs: tuple[tuple[Slot, int, bytes], ...]
     """Tuples of `(first slot, count, encoded commands)`."""
-    standing: Standing
+    metadata: NodeMetadata
     """The node's metadata in the new epoch."""
-    formats: tuple[int, int] | None = None
+    format_versions: tuple[int, int] | None = None
     """The format versions of the old data and of the new log, or None if both match the data directory."""
 
 
-class Held(msgspec.Struct, array_like=True, tag=20, frozen=True, gc=False):
+class AppendRecord(msgspec.Struct, array_like=True, tag=20, frozen=True, gc=False):
     """Primary-backup: values appended at `slot` by the primary of view `view_number`."""
 
-    epoch: int
+    view_number: int
     slot: Slot
     count: int
     values: bytes
@@ -125,49 +125,49 @@ class Held(msgspec.Struct, array_like=True, tag=20, frozen=True, gc=False):
     """The end of the committed prefix at the time of writing. See `VoteRecord.adu`."""
 
     @property
-    def header(self) -> Header:
+    def header(self) -> RecordHeader:
         """The slots, with the view number in place of a round."""
-        return Header(self.slot, self.count, self.epoch)
+        return RecordHeader(self.slot, self.count, self.view_number)
 
 
-class Entered(msgspec.Struct, array_like=True, tag=21, frozen=True, gc=False):
+class ViewEnteredRecord(msgspec.Struct, array_like=True, tag=21, frozen=True, gc=False):
     """Primary-backup: this node has entered view `view_number`.
 
     Entries of earlier views from slot `stop` onward are discarded. The new primary does not have them, so they cannot
     have been committed.
     """
 
-    epoch: int
+    view_number: int
     members: tuple[NodeId, ...]
     """The primary, followed by its backups in order of succession."""
     nonce: int
     stop: Slot
 
     @property
-    def header(self) -> Header:
+    def header(self) -> RecordHeader:
         """A header with the view number only, so that the node rejects older primaries even if the record is lost."""
-        return Header(rnd=self.epoch)
+        return RecordHeader(rnd=self.view_number)
 
 
-class ViewLog(msgspec.Struct, array_like=True, tag=22, frozen=True, gc=False):
+class ViewLogRecord(msgspec.Struct, array_like=True, tag=22, frozen=True, gc=False):
     """Primary-backup: a record of the embedded Multi-Paxos instance that decides views."""
 
-    record: Promised | Voted | Chosen | Reached
+    record: PromiseRecord | VoteRecord | DecisionRecord | AduRecord
 
     @property
-    def header(self) -> Header:
+    def header(self) -> RecordHeader:
         """The wrapped record's header, encoded by `encode_view_header`."""
-        return view_header(self.record.header)
+        return encode_view_header(self.record.header)
 
 
-class ViewKept(msgspec.Struct, array_like=True, tag=23, frozen=True, gc=False):
+class ViewSnapshotRecord(msgspec.Struct, array_like=True, tag=23, frozen=True, gc=False):
     """Primary-backup: a snapshot of the view log, which replaces its compacted records.
 
     It holds the view as of `slot`, along with this node's promise and its later votes.
     """
 
     slot: Slot
-    epoch: int
+    view_number: int
     members: tuple[NodeId, ...]
     nonce: int
     rnd: Round
@@ -175,40 +175,40 @@ class ViewKept(msgspec.Struct, array_like=True, tag=23, frozen=True, gc=False):
     """Tuples of `(slot, count, round, values)` for the votes after `slot`."""
 
     @property
-    def header(self) -> Header:
+    def header(self) -> RecordHeader:
         """A header for all covered slots, so that a node that loses the record does not claim it never voted."""
         count = max([self.slot + 1, *(slot + count for slot, count, _, _ in self.votes)])
-        return view_header(Header(0, count, self.rnd) if count else Header(rnd=self.rnd))
+        return encode_view_header(RecordHeader(0, count, self.rnd) if count else RecordHeader(rnd=self.rnd))
 
 
-def view_header(header: Header) -> Header:
+def encode_view_header(header: RecordHeader) -> RecordHeader:
     """Map a view log header to negative slots, to distinguish it from headers of the command log.
 
     The storage layer treats such a record as applying to no slot, so the engine must rewrite any view state that it
     needs before it compacts the log.
     """
     if not header.count:
-        return header if header.rnd == NO_ROUND else Header(NO_SLOT - 1, 0, header.rnd)
-    return Header(NO_SLOT - header.slot - header.count, header.count, header.rnd)
+        return header if header.rnd == NO_ROUND else RecordHeader(NO_SLOT - 1, 0, header.rnd)
+    return RecordHeader(NO_SLOT - header.slot - header.count, header.count, header.rnd)
 
 
-def is_about_views(header: Header) -> bool:
+def is_view_header(header: RecordHeader) -> bool:
     """Return whether `header` was produced by `encode_view_header`."""
     return header.slot < NO_SLOT
 
 
-def unview_header(header: Header) -> Header:
+def decode_view_header(header: RecordHeader) -> RecordHeader:
     """Recover the view log header from the result of `encode_view_header`."""
-    assert is_about_views(header)
+    assert is_view_header(header)
     if not header.count:
-        return Header(rnd=header.rnd)
-    return Header(NO_SLOT - header.slot - header.count, header.count, header.rnd)
+        return RecordHeader(rnd=header.rnd)
+    return RecordHeader(NO_SLOT - header.slot - header.count, header.count, header.rnd)
 
 
-class Cell(msgspec.Struct, array_like=True, tag=9, frozen=True, gc=False, forbid_unknown_fields=True):
+class InstanceRecord(msgspec.Struct, array_like=True, tag=9, frozen=True, gc=False, forbid_unknown_fields=True):
     """EPaxos: the state of one instance. It supersedes earlier records for that instance."""
 
-    at: Slot
+    position: Slot
     """The local execution position at the time of writing: the number of executed commands minus one.
 
     A record written before a snapshot's position can be deleted if the snapshot covers its instance.
@@ -228,44 +228,58 @@ class Cell(msgspec.Struct, array_like=True, tag=9, frozen=True, gc=False, forbid
     """The encoded commands, or None if they are unknown or stored in an earlier record."""
 
     @property
-    def header(self) -> Header:
+    def header(self) -> RecordHeader:
         """A header with a nonzero count, which marks a vote or promise that is unsafe to lose."""
-        return Header(self.at, 1)
+        return RecordHeader(self.position, 1)
 
 
-class Decisions(msgspec.Struct, array_like=True, tag=10, frozen=True, gc=False):
+class CommitBatchRecord(msgspec.Struct, array_like=True, tag=10, frozen=True, gc=False):
     """EPaxos: a batch of commit decisions."""
 
-    at: Slot
+    position: Slot
     """The local execution position. See `InstanceRecord.position`."""
-    cells: tuple[tuple[int, Slot, int, bool, tuple[int, ...]], ...]
+    commits: tuple[tuple[int, Slot, int, bool, tuple[int, ...]], ...]
     """Tuples of `(replica, slot, seq, is_noop, deps)`."""
 
     @property
-    def header(self) -> Header:
+    def header(self) -> RecordHeader:
         """A header with a zero count, since peers can resend commits. The slot prevents premature compaction."""
-        return Header(self.at + 1, 0)
+        return RecordHeader(self.position + 1, 0)
 
 
-class Vowed(msgspec.Struct, array_like=True, tag=11, frozen=True, gc=False):
+class DepsPromiseRecord(msgspec.Struct, array_like=True, tag=11, frozen=True, gc=False):
     """EPaxos: a promise to raise the dependencies of every newly pre-accepted instance to at least `deps`."""
 
-    at: Slot
+    position: Slot
     """The local execution position. See `InstanceRecord.position`."""
     deps: tuple[int, ...]
 
     @property
-    def header(self) -> Header:
+    def header(self) -> RecordHeader:
         """A header with a nonzero count, which marks a promise that is unsafe to lose."""
-        return Header(self.at, 1)
+        return RecordHeader(self.position, 1)
 
 
-LogRecord = Promised | Voted | Chosen | Reached | Held | Entered | ViewLog | ViewKept | Cell | Decisions | Vowed
+LogRecord = (
+    PromiseRecord
+    | VoteRecord
+    | DecisionRecord
+    | AduRecord
+    | AppendRecord
+    | ViewEnteredRecord
+    | ViewLogRecord
+    | ViewSnapshotRecord
+    | InstanceRecord
+    | CommitBatchRecord
+    | DepsPromiseRecord
+)
 """The records that the storage layer numbers and keeps in order."""
 
-Record = LogRecord | SnapshotPiece | SnapshotTaken | Truncated | Standing | Bridge
+Record = (
+    LogRecord | SnapshotChunkRecord | SnapshotCompleteRecord | TruncationRecord | NodeMetadata | EpochTransitionRecord
+)
 
 
-def size_of_values(record: Record) -> int:
+def payload_size(record: Record) -> int:
     """Return the size in bytes of a record's commands, which approximates the size of the record."""
     return len(getattr(record, "values", None) or b"")

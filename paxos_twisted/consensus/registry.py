@@ -6,17 +6,17 @@ from typing import Any, Final, NamedTuple
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.engine import Engine
 from paxos_twisted.consensus.epaxos.replica import EPaxos
-from paxos_twisted.consensus.epaxos.restore import as_decided
+from paxos_twisted.consensus.epaxos.restore import force_commit_record
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 from paxos_twisted.consensus.primary_backup.replica import PrimaryBackup
-from paxos_twisted.consensus.records import LogRecord, Reached
+from paxos_twisted.consensus.records import AduRecord, LogRecord
 from paxos_twisted.statemachine.application import Application
 
 
-class EngineKind(NamedTuple):
+class EngineSpec(NamedTuple):
     """An engine's factory and static properties."""
 
-    make: Callable[..., Engine]
+    factory: Callable[..., Engine]
     """A callable that creates an engine from recovered state.
 
     The positional arguments are the node ID, the member IDs, the settings, a random number generator, the readable
@@ -25,12 +25,12 @@ class EngineKind(NamedTuple):
     """
     message_type: Any
     """The union of the engine's message types, for the codec."""
-    is_ordered: bool = True
+    is_totally_ordered: bool = True
     """Whether all replicas apply commands in the same order, so that positions are comparable across nodes.
 
     Otherwise, only interfering commands are ordered, and sessions expire by generation.
     """
-    as_decided: Callable[[Sequence[LogRecord]], LogRecord] = lambda records: Reached(Slot(2**60))
+    force_commit_record: Callable[[Sequence[LogRecord]], LogRecord] = lambda records: AduRecord(Slot(2**60))
     """A callable that builds a record which, appended to a log, marks all of its votes as decided.
 
     It is only for forced recovery after quorum loss, when an acknowledged command may have been decided without this
@@ -38,20 +38,22 @@ class EngineKind(NamedTuple):
     """
 
 
-def _multipaxos(*arguments: Any, **_: Any) -> Engine:
+def _make_multipaxos(*arguments: Any, **_: Any) -> Engine:
     return MultiPaxos(*arguments)
 
 
-def _epaxos(*arguments: Any, application: Application, part: bytes = b"", **_: Any) -> Engine:
-    return EPaxos(*arguments, application=application, part=part)
+def _make_epaxos(*arguments: Any, application: Application, engine_state: bytes = b"", **_: Any) -> Engine:
+    return EPaxos(*arguments, application=application, engine_state=engine_state)
 
 
-def _primary_backup(*arguments: Any, named: Sequence[NodeId] = (), **_: Any) -> Engine:
-    return PrimaryBackup(*arguments, named=named)  # type: ignore[misc]
+def _make_primary_backup(*arguments: Any, member_order: Sequence[NodeId] = (), **_: Any) -> Engine:
+    return PrimaryBackup(*arguments, member_order=member_order)  # type: ignore[misc]
 
 
 ENGINES: Final = {
-    "multipaxos": EngineKind(_multipaxos, MultiPaxos.message_type),
-    "epaxos": EngineKind(_epaxos, EPaxos.message_type, is_ordered=False, as_decided=as_decided),
-    "primary-backup": EngineKind(_primary_backup, PrimaryBackup.message_type),
+    "multipaxos": EngineSpec(_make_multipaxos, MultiPaxos.message_type),
+    "epaxos": EngineSpec(
+        _make_epaxos, EPaxos.message_type, is_totally_ordered=False, force_commit_record=force_commit_record
+    ),
+    "primary-backup": EngineSpec(_make_primary_backup, PrimaryBackup.message_type),
 }

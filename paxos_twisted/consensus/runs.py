@@ -13,7 +13,7 @@ from typing import Generic, Protocol, TypeVar
 from paxos_twisted.common.types import Slot
 
 
-class Sliced(Protocol):
+class Run(Protocol):
     """A splittable value that covers the slots `[slot, slot + count)`."""
 
     @property
@@ -26,36 +26,36 @@ class Sliced(Protocol):
         """The number of slots, at least 1."""
         ...
 
-    def cut(self, at: Slot) -> "tuple[Sliced, Sliced]":
+    def split(self, boundary: Slot) -> "tuple[Run, Run]":
         """Split the run at `boundary`, where `slot < boundary < slot + count`."""
         ...
 
 
-R = TypeVar("R", bound=Sliced)
+RunT = TypeVar("RunT", bound=Run)
 
 
-class RunMap(Generic[R]):
+class RunMap(Generic[RunT]):
     """A collection of disjoint runs, ordered by slot."""
 
     __slots__ = ("_runs", "_starts")
 
     def __init__(self) -> None:
         self._starts: list[Slot] = []  # Sorted.
-        self._runs: dict[Slot, R] = {}
+        self._runs: dict[Slot, RunT] = {}
 
     def __len__(self) -> int:
         """Return the number of runs, not slots."""
         return len(self._starts)
 
-    def __iter__(self) -> Iterator[R]:
+    def __iter__(self) -> Iterator[RunT]:
         """Iterate over the runs in slot order."""
         return map(self._runs.__getitem__, list(self._starts))
 
-    def get(self, slot: Slot) -> R | None:
+    def get(self, slot: Slot) -> RunT | None:
         """Return the run that starts exactly at `slot`, or None."""
         return self._runs.get(slot)
 
-    def at(self, slot: Slot) -> R | None:
+    def find(self, slot: Slot) -> RunT | None:
         """Return the run that contains `slot`, or None."""
         index = bisect_right(self._starts, slot) - 1
         if index < 0:
@@ -76,7 +76,7 @@ class RunMap(Generic[R]):
         last = self._runs[self._starts[-1]]
         return last.slot + last.count
 
-    def put(self, run: R) -> None:
+    def put(self, run: RunT) -> None:
         """Store `run`, overwriting any existing contents of its slots."""
         start = run.slot
         if start not in self._runs or self._runs[start].count != run.count:
@@ -89,14 +89,14 @@ class RunMap(Generic[R]):
 
     def remove(self, start: Slot, stop: Slot) -> None:
         """Remove the slots `[start, stop)`, splitting runs that cross the boundaries."""
-        self._cut_at(start)
-        self._cut_at(stop)
+        self._split_at(start)
+        self._split_at(stop)
         first, last = bisect_left(self._starts, start), bisect_left(self._starts, stop)
         for slot in self._starts[first:last]:
             del self._runs[slot]
         del self._starts[first:last]
 
-    def pop(self, run: R) -> None:
+    def pop(self, run: RunT) -> None:
         """Remove a run, which must be in the map."""
         start = run.slot
         del self._runs[start]
@@ -115,14 +115,14 @@ class RunMap(Generic[R]):
         self._starts.clear()
         self._runs.clear()
 
-    def within(self, start: Slot, stop: Slot) -> list[R]:
+    def slice(self, start: Slot, stop: Slot) -> list[RunT]:
         """Return the runs in `[start, stop)`. Runs that cross the boundaries are split in place."""
-        self._cut_at(start)
-        self._cut_at(stop)
+        self._split_at(start)
+        self._split_at(stop)
         first, last = bisect_left(self._starts, start), bisect_left(self._starts, stop)
         return [self._runs[slot] for slot in self._starts[first:last]]
 
-    def above(self, slot: Slot) -> Iterator[R]:
+    def runs_after(self, slot: Slot) -> Iterator[RunT]:
         """Iterate over the runs that start after `slot`."""
         return map(self._runs.__getitem__, self._starts[bisect_right(self._starts, slot) :])
 
@@ -136,21 +136,21 @@ class RunMap(Generic[R]):
             start = end
         return start >= stop
 
-    def holes(self, start: Slot, stop: Slot) -> list[tuple[Slot, Slot]]:
+    def gaps(self, start: Slot, stop: Slot) -> list[tuple[Slot, Slot]]:
         """Return the half-open subranges of `[start, stop)` that no run covers."""
-        found: list[tuple[Slot, Slot]] = []
+        gaps: list[tuple[Slot, Slot]] = []
         index = max(bisect_right(self._starts, start) - 1, 0)
         while start < stop and index < len(self._starts):
             run = self._runs[self._starts[index]]
             index += 1
             if run.slot > start:
-                found.append((start, min(run.slot, stop)))
+                gaps.append((start, min(run.slot, stop)))
             start = max(start, run.slot + run.count)
         if start < stop:
-            found.append((start, stop))
-        return found
+            gaps.append((start, stop))
+        return gaps
 
-    def _cut_at(self, slot: Slot) -> None:
+    def _split_at(self, slot: Slot) -> None:
         if slot in self._runs:
             return
         index = bisect_right(self._starts, slot) - 1
@@ -158,13 +158,13 @@ class RunMap(Generic[R]):
             return
         run = self._runs[self._starts[index]]
         if slot < run.slot + run.count:
-            below, above = run.cut(slot)
+            below, above = run.split(slot)
             self._runs[run.slot] = below  # type: ignore[assignment]  # split() preserves the type.
             self._runs[slot] = above  # type: ignore[assignment]
             self._starts.insert(index + 1, slot)
 
 
-class Ranges:
+class RangeSet:
     """A set of slots, stored as disjoint, non-adjacent, half-open ranges."""
 
     __slots__ = ("_starts", "_stops")
@@ -203,9 +203,14 @@ class Ranges:
 
     def remove(self, start: Slot, stop: Slot) -> None:
         """Remove the slots `[start, stop)`."""
-        kept = [part for a, b in self for part in ((a, min(b, start)), (max(a, stop), b)) if part[0] < part[1]]
-        self._starts = [a for a, _ in kept]
-        self._stops = [b for _, b in kept]
+        remaining = [
+            part
+            for low, high in self
+            for part in ((low, min(high, start)), (max(low, stop), high))
+            if part[0] < part[1]
+        ]
+        self._starts = [low for low, _ in remaining]
+        self._stops = [high for _, high in remaining]
 
     def overlaps(self, start: Slot, stop: Slot) -> bool:
         """Return whether any slot in `[start, stop)` is in the set."""
@@ -214,13 +219,13 @@ class Ranges:
 
     def missing(self, start: Slot, stop: Slot) -> list[tuple[Slot, Slot]]:
         """Return the subranges of `[start, stop)` that are not in the set."""
-        found: list[tuple[Slot, Slot]] = []
+        gaps: list[tuple[Slot, Slot]] = []
         index = bisect_right(self._stops, start)
         while start < stop and index < len(self._starts) and self._starts[index] < stop:
             if start < self._starts[index]:
-                found.append((start, self._starts[index]))
+                gaps.append((start, self._starts[index]))
             start = self._stops[index]
             index += 1
         if start < stop:
-            found.append((start, stop))
-        return found
+            gaps.append((start, stop))
+        return gaps

@@ -20,10 +20,10 @@ import msgspec
 
 from paxos_twisted.apps.struct_json import to_json
 from paxos_twisted.common.limits import APPLIED_LOG_BYTES_MAX
-from paxos_twisted.common.nonblocking_output import FileNumber, Output
-from paxos_twisted.common.sanitize import visible_json
+from paxos_twisted.common.nonblocking_output import FileDescriptorWriter, NonBlockingWriter
+from paxos_twisted.common.sanitize import escape_json
 from paxos_twisted.common.types import Slot
-from paxos_twisted.protocol.command import Command, Series
+from paxos_twisted.protocol.command import Command, OpBatch
 
 _encode = msgspec.json.Encoder().encode
 
@@ -38,40 +38,40 @@ class AppliedLog:
             OSError: The file cannot be opened for writing.
         """
         # Use O_RDWR because opening a FIFO write-only blocks until it has a reader.
-        number = os.open(path, os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o666)
-        self.output = Output(FileNumber(number).write, _lost, APPLIED_LOG_BYTES_MAX)
+        fd = os.open(path, os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o666)
+        self.output = NonBlockingWriter(FileDescriptorWriter(fd).write, _format_drop_notice, APPLIED_LOG_BYTES_MAX)
         # The last command, if it was a batch. Its remaining slots contain no-ops.
-        self._series: Series[Any] | None = None
-        self._series_slot = 0
+        self._batch: OpBatch[Any] | None = None
+        self._batch_slot = 0
 
-    def on_applied(self, slot: Slot, commands: Sequence[Command[Any] | Series[Any] | None]) -> None:
+    def on_applied(self, slot: Slot, commands: Sequence[Command[Any] | OpBatch[Any] | None]) -> None:
         """Log commands that were applied in consecutive slots, starting at `slot`."""
         lines = []
-        for number, command in enumerate(commands, slot):
+        for current_slot, command in enumerate(commands, slot):
             if command is not None:
-                self._series = command if type(command) is Series else None
-                self._series_slot = number
-            series, place = self._series, number - self._series_slot
+                self._batch = command if type(command) is OpBatch else None
+                self._batch_slot = current_slot
+            batch, index = self._batch, current_slot - self._batch_slot
             line: dict[str, object]
-            if series is not None and place < len(series.ops):
-                line = {"slot": number, "client": series.client, "seq": series.seq, "op": to_json(series.ops[place])}
-            elif command is None or type(command) is Series:
-                line = {"slot": number, "op": None}
+            if batch is not None and index < len(batch.ops):
+                line = {"slot": current_slot, "client": batch.client, "seq": batch.seq, "op": to_json(batch.ops[index])}
+            elif command is None or type(command) is OpBatch:
+                line = {"slot": current_slot, "op": None}
             else:
-                line = {"slot": number, "client": command.client, "seq": command.seq, "op": to_json(command.op)}
-            lines.append(visible_json(_encode(line)) + b"\n")
+                line = {"slot": current_slot, "client": command.client, "seq": command.seq, "op": to_json(command.op)}
+            lines.append(escape_json(_encode(line)) + b"\n")
         self.output.write_bytes(b"".join(lines))
 
 
-def _lost(count: int) -> str:
+def _format_drop_notice(count: int) -> str:
     return f'{{"lost":{count}}}\n'
 
 
 def read_applied(path: Path) -> dict[Slot, dict[str, Any]]:
     """Read an applied-command log into entries keyed by slot, ignoring an incomplete last line."""
-    found: dict[Slot, dict[str, Any]] = {}
+    entries: dict[Slot, dict[str, Any]] = {}
     for line in path.read_bytes().split(b"\n")[:-1]:
         entry = msgspec.json.decode(line, type=dict[str, Any])
         if "slot" in entry:
-            found[Slot(entry["slot"])] = entry
-    return found
+            entries[Slot(entry["slot"])] = entry
+    return entries

@@ -22,10 +22,10 @@ PHASE1: Final = "phase1"
 FILL: Final = "fill"
 FIRST_COMMIT: Final = "first_commit"
 
-NS: Final = 1_000_000_000
+NS_PER_SECOND: Final = 1_000_000_000
 
 
-class Phases:
+class FailoverTimer:
     """Timer behind `paxos_failover_phase_seconds` and `paxos_failover_phase_start_timestamp_seconds`.
 
     Args:
@@ -40,8 +40,8 @@ class Phases:
         self._metrics = metrics
         self._now = now
         self._wall_ns = wall_ns
-        self._from = 0.0
-        self._ahead_s = 0.0  # Wall clock minus monotonic clock at the start of the failover.
+        self._phase_started_at = 0.0
+        self._wall_offset_s = 0.0  # Wall clock minus monotonic clock at the start of the failover.
 
     def begin(self, phase: str, ago_s: float = 0.0) -> None:
         """End the current phase and start `phase`, backdated by `ago_s` seconds.
@@ -51,16 +51,16 @@ class Phases:
         """
         metrics = self._metrics
         if not self.current:  # A new failover: reset the values of the previous one.
-            for known in metrics.failover_phase:
-                metrics.failover_phase[known] = metrics.failover_phase_start[known] = 0.0
-            self._ahead_s = self._wall_ns() / NS - self._now()
-        self.end(ago_s)
+            for name in metrics.failover_phase:
+                metrics.failover_phase[name] = metrics.failover_phase_start[name] = 0.0
+            self._wall_offset_s = self._wall_ns() / NS_PER_SECOND - self._now()
+        self.end_position(ago_s)
         self.current = phase
-        self._from = self._now() - ago_s
+        self._phase_started_at = self._now() - ago_s
         if not metrics.failover_phase_start[phase]:
-            metrics.failover_phase_start[phase] = self._ahead_s + self._from
+            metrics.failover_phase_start[phase] = self._wall_offset_s + self._phase_started_at
 
-    def end(self, ago_s: float = 0.0, at_most_s: float = float("inf")) -> None:
+    def end_position(self, ago_s: float = 0.0, max_duration_s: float = float("inf")) -> None:
         """End the current phase without starting another.
 
         Args:
@@ -69,6 +69,6 @@ class Phases:
                 clients out of the first-commit phase.
         """
         if self.current:
-            took_s = min(max(self._now() - ago_s - self._from, 0.0), at_most_s)
-            self._metrics.failover_phase[self.current] += took_s
+            duration_s = min(max(self._now() - ago_s - self._phase_started_at, 0.0), max_duration_s)
+            self._metrics.failover_phase[self.current] += duration_s
         self.current = ""

@@ -24,34 +24,34 @@ import msgspec
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 
-Values = tuple[str, ...]
+LabelValues = tuple[str, ...]
 
 
-class Source(msgspec.Struct, frozen=True):
+class LabelSource(msgspec.Struct, frozen=True):
     """A placeholder for label values that are known only at startup. `name` is a field of `NodeLabels`."""
 
     name: str
-    meaning: str
+    description: str
 
 
-PEERS: Final = Source("peers", "ids of the other nodes")
-ENGINE: Final = Source("engine", "multipaxos, epaxos or primary-backup")
-APP: Final = Source("app", "the application, such as bank")
-OPS: Final = Source("ops", "the application's operations, and unknown")
-MESSAGES: Final = Source("messages", "message types of the engine and of state transfer")
+PEERS: Final = LabelSource("peers", "IDs of the other nodes")
+ENGINE: Final = LabelSource("engine", "multipaxos, epaxos or primary-backup")
+APP: Final = LabelSource("app", "the application, such as bank")
+OPS: Final = LabelSource("ops", "the application's operations, and unknown")
+MESSAGES: Final = LabelSource("messages", "message types of the engine and of state transfer")
 
 
-class Labels(msgspec.Struct, frozen=True, kw_only=True):
+class NodeLabels(msgspec.Struct, frozen=True, kw_only=True):
     """This node's values for each `LabelSource`."""
 
-    peers: Values = ()
+    peers: LabelValues = ()
     engine: str = ""
     app: str = ""
-    ops: Values = ()
-    messages: Values = ()
+    ops: LabelValues = ()
+    messages: LabelValues = ()
 
 
-class Counts(dict[Any, int]):
+class LabeledCounts(dict[Any, int]):
     """Counts by label value. Undeclared values default to 0, so that updating a metric cannot crash the node."""
 
     __slots__ = ()
@@ -78,7 +78,7 @@ class Histogram:
         if value > 0.0:
             self.sum += value * count
 
-    def accumulated(self) -> list[tuple[str, float]]:
+    def get_cumulative_buckets(self) -> list[tuple[str, float]]:
         """Return (upper bound, cumulative count) pairs in the form that Prometheus expects."""
         total = 0
         buckets: list[tuple[str, float]] = []
@@ -88,60 +88,64 @@ class Histogram:
         return buckets
 
 
-class Family(msgspec.Struct, frozen=True, kw_only=True):
+class MetricFamily(msgspec.Struct, frozen=True, kw_only=True):
     """The declaration of one metric."""
 
     name: str
     type: str
     """One of "counter", "gauge", "histogram" or "info" (a constant gauge whose labels carry the data)."""
     help: str
-    labels: dict[str, Values | Source] = {}
+    labels: dict[str, LabelValues | LabelSource] = {}
     bounds: tuple[float, ...] = ()
     attribute: str = ""
 
-    def storage(self, labels: Labels) -> Any:
+    def make_storage(self, labels: NodeLabels) -> Any:
         """Create the family's initial value: zero or an empty histogram, or a dict of these if it has key labels."""
-        make: Callable[[], Any] = int if self.type != "histogram" else lambda: Histogram(self.bounds)
+        factory: Callable[[], Any] = int if self.type != "histogram" else lambda: Histogram(self.bounds)
         if self.type == "info":
             return {}
-        if not self.variable:
-            return make()
-        keys = [self._values(label, labels) for label in self.variable]
+        if not self.key_labels:
+            return factory()
+        keys = [self._resolve_label_values(label, labels) for label in self.key_labels]
         combinations: Iterable[Any] = keys[0] if len(keys) == 1 else product(*keys)
-        zeros = {key: make() for key in combinations}
-        return zeros if self.type == "histogram" else Counts(zeros)
+        zeros = {key: factory() for key in combinations}
+        return zeros if self.type == "histogram" else LabeledCounts(zeros)
 
     @property
-    def variable(self) -> list[str]:
+    def key_labels(self) -> list[str]:
         """The labels that form the storage key. The others, such as `app`, are constant on a node."""
         return [name for name, values in self.labels.items() if values not in (ENGINE, APP)]
 
-    def metric(self, stored: Any, labels: Labels) -> Metric:
+    def to_metric(self, stored: Any, labels: NodeLabels) -> Metric:
         """Convert the stored values to a prometheus_client metric."""
         if self.type == "info":
             info = GaugeMetricFamily(self.name, self.help, labels=list(stored))
             info.add_metric(list(stored.values()), 1)
             return info
-        kinds = {"counter": CounterMetricFamily, "gauge": GaugeMetricFamily, "histogram": HistogramMetricFamily}
-        metric: Any = kinds[self.type](self.name, self.help, labels=list(self.labels))
-        variable = self.variable
-        rows = stored.items() if variable else [((), stored)]
+        metric_classes = {
+            "counter": CounterMetricFamily,
+            "gauge": GaugeMetricFamily,
+            "histogram": HistogramMetricFamily,
+        }
+        metric: Any = metric_classes[self.type](self.name, self.help, labels=list(self.labels))
+        key_labels = self.key_labels
+        rows = stored.items() if key_labels else [((), stored)]
         for key, value in rows:
-            keys = iter(key if len(variable) != 1 else (key,))
+            keys = iter(key if len(key_labels) != 1 else (key,))
             row = [
                 labels.engine if values == ENGINE else labels.app if values == APP else next(keys)
                 for values in self.labels.values()
             ]
             if isinstance(value, Histogram):
-                metric.add_metric(row, value.accumulated(), value.sum)
+                metric.add_metric(row, value.get_cumulative_buckets(), value.sum)
             else:
                 metric.add_metric(row, value)
         assert isinstance(metric, Metric)
         return metric
 
-    def _values(self, label: str, labels: Labels) -> Values:
+    def _resolve_label_values(self, label: str, labels: NodeLabels) -> LabelValues:
         values = self.labels[label]
-        return getattr(labels, values.name) if isinstance(values, Source) else values
+        return getattr(labels, values.name) if isinstance(values, LabelSource) else values
 
 
 # The four declaration functions return Any so that each attribute can be annotated with its instance type: int, float
@@ -149,71 +153,71 @@ class Family(msgspec.Struct, frozen=True, kw_only=True):
 # are constant on a node (ENGINE, APP) are not part of the key.
 
 
-def counter(name: str, help: str, **labels: Values | Source) -> Any:
+def counter(name: str, help: str, **labels: LabelValues | LabelSource) -> Any:
     """Declare a counter."""
-    return Family(name=name, type="counter", help=help, labels=dict(labels))
+    return MetricFamily(name=name, type="counter", help=help, labels=dict(labels))
 
 
-def gauge(name: str, help: str, **labels: Values | Source) -> Any:
+def gauge(name: str, help: str, **labels: LabelValues | LabelSource) -> Any:
     """Declare a gauge."""
-    return Family(name=name, type="gauge", help=help, labels=dict(labels))
+    return MetricFamily(name=name, type="gauge", help=help, labels=dict(labels))
 
 
-def histogram(name: str, help: str, bounds: tuple[float, ...], **labels: Values | Source) -> Any:
+def histogram(name: str, help: str, bounds: tuple[float, ...], **labels: LabelValues | LabelSource) -> Any:
     """Declare a histogram with the given upper bucket bounds."""
-    return Family(name=name, type="histogram", help=help, bounds=bounds, labels=dict(labels))
+    return MetricFamily(name=name, type="histogram", help=help, bounds=bounds, labels=dict(labels))
 
 
 def info(name: str, help: str, *labels: str) -> Any:
     """Declare an info metric, stored as a dict of label values that is filled in at startup."""
-    return Family(name=name, type="info", help=help, labels=dict.fromkeys(labels, ()))
+    return MetricFamily(name=name, type="info", help=help, labels=dict.fromkeys(labels, ()))
 
 
-class Group:
+class MetricGroup:
     """A set of related metric families, which subclasses declare as class attributes."""
 
-    declared: ClassVar[tuple[Family, ...]] = ()
+    families: ClassVar[tuple[MetricFamily, ...]] = ()
     """The families of this class and its bases, in declaration order."""
 
     def __init_subclass__(cls) -> None:
-        cls.declared = tuple(
+        cls.families = tuple(
             msgspec.structs.replace(value, attribute=attribute)
-            for kind in cls.__mro__
-            for attribute, value in vars(kind).items()
-            if isinstance(value, Family)
+            for base in cls.__mro__
+            for attribute, value in vars(base).items()
+            if isinstance(value, MetricFamily)
         )
 
-    def __init__(self, labels: Labels) -> None:
+    def __init__(self, labels: NodeLabels) -> None:
         self.labels = labels
-        for family in self.declared:
-            setattr(self, family.attribute, family.storage(labels))
+        for family in self.families:
+            setattr(self, family.attribute, family.make_storage(labels))
 
-    def set_peers(self, peers: Values) -> None:
+    def set_peers(self, peers: LabelValues) -> None:
         """Update the peer labels after a membership change, keeping the values of the remaining peers."""
         self.labels = msgspec.structs.replace(self.labels, peers=peers)
-        for family in self.declared:
+        for family in self.families:
             if PEERS in family.labels.values():
-                old, new = getattr(self, family.attribute), family.storage(self.labels)
+                old, new = getattr(self, family.attribute), family.make_storage(self.labels)
                 new.update({key: value for key, value in old.items() if key in new})
                 setattr(self, family.attribute, new)
 
     def collect(self) -> Iterator[Metric]:
         """Yield the current value of each family."""
-        for family in self.declared:
-            yield family.metric(getattr(self, family.attribute), self.labels)
+        for family in self.families:
+            yield family.to_metric(getattr(self, family.attribute), self.labels)
 
 
 class Collector:
     """Adapter that exposes metric groups to a prometheus_client registry. Use it only on the reactor thread."""
 
-    def __init__(self, *groups: Group) -> None:
+    def __init__(self, *groups: MetricGroup) -> None:
         self.groups = list(groups)
-        self.before: list[Callable[[], None]] = []
+        self.before_scrape: list[Callable[[], None]] = []
         """Callbacks that run before each scrape, to set gauges that are cheaper to compute on demand."""
 
     def collect(self) -> Iterator[Metric]:
         """Run the pre-scrape callbacks, then yield the metrics of every group."""
-        for refresh in self.before:
+        for refresh in self.before_scrape:
             refresh()
         for group in list(self.groups):  # Copy, because a membership change during a scrape modifies the list.
             yield from group.collect()
@@ -221,20 +225,20 @@ class Collector:
     def describe(self) -> Iterator[Metric]:
         """Yield the families without samples, so that the registry can detect duplicate names."""
         for group in self.groups:
-            for family in group.declared:
+            for family in group.families:
                 yield Metric(family.name.removesuffix("_total"), family.help, family.type.replace("info", "gauge"))
 
 
-def exposition(registry: CollectorRegistry) -> Iterator[bytes]:
+def render_exposition(registry: CollectorRegistry) -> Iterator[bytes]:
     """Yield the Prometheus text format one family at a time, because a full scrape takes 10 to 20 ms."""
     for metric in registry.collect():
-        yield generate_latest(SimpleNamespace(collect=lambda one=metric: [one]))
+        yield generate_latest(SimpleNamespace(collect=lambda family=metric: [family]))
 
 
-def spell_labels(labels: Mapping[str, Values | Source]) -> str:
+def format_labels(labels: Mapping[str, LabelValues | LabelSource]) -> str:
     """Format labels and their possible values as Markdown."""
     parts = []
     for name, values in labels.items():
-        meaning = values.meaning if isinstance(values, Source) else ", ".join(values)
-        parts.append(f"`{name}`" + (f" ({meaning})" if meaning else ""))
+        description = values.description if isinstance(values, LabelSource) else ", ".join(values)
+        parts.append(f"`{name}`" + (f" ({description})" if description else ""))
     return "; ".join(parts) or "none"

@@ -3,11 +3,11 @@
 import msgspec
 
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.observability.message_metadata import Kind
-from paxos_twisted.observability.recording import Event
+from paxos_twisted.observability.message_metadata import MessageKind
+from paxos_twisted.observability.recording import RecordedEvent
 
 
-class Reel(msgspec.Struct, frozen=True):
+class RecordingSegment(msgspec.Struct, frozen=True):
     """The activity of one node during an interval.
 
     Times are in microseconds. `start` and `end` are Unix times; all others are relative to `start`.
@@ -15,15 +15,15 @@ class Reel(msgspec.Struct, frozen=True):
 
     node: int
     start: int
-    end: int
-    kinds: list[Kind]
+    end_position: int
+    kinds: list[MessageKind]
     messages: list[tuple[int | str | tuple[NodeId, ...], ...]]
     """Rows of (time, receivers or sender, index into `kinds`), followed by that kind's fields."""
     roles: list[tuple[int, str, int, int]]
     """Rows of (time, role, leader, round): the state at `start`, then each change."""
     decided: list[tuple[int, int]]
     """Rows of (time, adu), one for each advance of the decided prefix."""
-    events: list[Event]
+    events: list[RecordedEvent]
     calls: list[tuple[int, str, int, int | None]]
     """Rows of (time, client, seq, slot) for a sample of clients.
 
@@ -32,7 +32,7 @@ class Reel(msgspec.Struct, frozen=True):
     """
     waiting: list[str]
     """The sampled clients that are connected to this node and awaiting a reply."""
-    answers: int
+    replies: int
     """Total replies sent to clients since the node started."""
     clients: int
     """The number of connected clients."""
@@ -40,15 +40,15 @@ class Reel(msgspec.Struct, frozen=True):
     """In a downsampled recording, the (start, end) intervals whose messages and fast requests are omitted."""
 
 
-class Reels(msgspec.Struct, frozen=True):
+class RecordingUpdate(msgspec.Struct, frozen=True):
     """A flight recorder's response to a poll."""
 
     now: int
     """The node's current Unix time, in microseconds."""
-    told: int
+    complete_until: int
     """The Unix time, in microseconds, up to which all activity has been reported."""
-    reels: list[Reel]
-    trouble: str = ""
+    segments: list[RecordingSegment]
+    fault: str = ""
     """The message fault injected on this node, or "". See `paxos_twisted.admin.ui_actions`."""
-    story: list[Event] = []
+    event_history: list[RecordedEvent] = []
     """All events that the node retains, with Unix timestamps in microseconds."""

@@ -14,7 +14,7 @@ from prometheus_client import (
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 
-class OwnProcess(ProcessCollector):
+class SandboxedProcessCollector(ProcessCollector):
     """A process collector that also works under systemd's `ProcSubset=pid`.
 
     The base class reads the boot time from /proc/stat, and exports nothing if that file is hidden.
@@ -49,7 +49,7 @@ def new_registry(proc: str = "/proc") -> CollectorRegistry:
     disable_created_metrics()  # type: ignore[no-untyped-call]
     registry = CollectorRegistry()
     if hasattr(time, "CLOCK_BOOTTIME"):
-        OwnProcess(proc=proc, registry=registry)
+        SandboxedProcessCollector(proc=proc, registry=registry)
     else:
         registry.register(PortableProcessCollector())
     GCCollector(registry=registry)

@@ -11,7 +11,7 @@ READ: Final = "read"
 """Simulator-only line kinds: `FAULT` for processes and links, `CHANGE` for disks, clocks and users, and `READ`."""
 
 
-class Line(msgspec.Struct, frozen=True, omit_defaults=True):
+class TraceLine(msgspec.Struct, frozen=True, omit_defaults=True):
     """One message, decision or event in a node's trace."""
 
     time_ns: int
@@ -29,7 +29,7 @@ class Line(msgspec.Struct, frozen=True, omit_defaults=True):
     slot: int = -1
     """The first slot that the line refers to, or -1."""
     count: int = 0
-    is_open: bool = False
+    is_open_ended: bool = False
     """Whether the line covers all slots from `slot` onward, as phase 1 messages do."""
     clients: tuple[str, ...] = ()
     """Abbreviated IDs of the clients whose commands are involved."""
@@ -39,22 +39,22 @@ class Line(msgspec.Struct, frozen=True, omit_defaults=True):
         """The timestamp in milliseconds, the unit of recordings."""
         return self.time_ns // 1_000_000
 
-    def is_about(self, slot: str) -> bool:
+    def covers_slot(self, slot: str) -> bool:
         """Return whether the line refers to a slot, such as "7", or an EPaxos instance, such as "0.4"."""
         replica, _, number = slot.rpartition(".")
         if self.slot < 0 or not number.isdecimal() or str(self.replica) != (replica or "-1"):
             return False
-        return self.slot <= int(number) and (self.is_open or int(number) < self.slot + self.count)
+        return self.slot <= int(number) and (self.is_open_ended or int(number) < self.slot + self.count)
 
 
-class Story(msgspec.Struct, frozen=True):
+class TraceBatch(msgspec.Struct, frozen=True):
     """A node's response to a trace poll. See `paxos_twisted.server.web.trace_stream`."""
 
-    watch: str = ""
+    stream_id: str = ""
     """Identifies the stream. It changes when the node restarts or an idle stream expires."""
-    told: int = 0
+    total_lines: int = 0
     """The number of lines produced since the stream started."""
     now_ns: int = 0
     """The time of the response, up to which the trace is complete."""
-    lines: tuple[Line, ...] = ()
+    lines: tuple[TraceLine, ...] = ()
     """The most recent lines produced since the previous poll."""

@@ -5,7 +5,7 @@ from typing import Annotated, Any, ClassVar, Generic, Literal, TypeVar, final
 import msgspec
 from msgspec import Meta
 
-from paxos_twisted.common.format_version import NEWEST
+from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import NO_NODE, ClientId, NodeId, Slot
 
 Op = TypeVar("Op")
@@ -19,7 +19,7 @@ class Command(msgspec.Struct, Generic[Op], array_like=True, tag=1, frozen=True, 
     """One operation of a client session. The same encoding is used on the wire and in the log."""
 
     client: Annotated[ClientId, Meta(ge=0)]
-    birth: Annotated[int, Meta(ge=-1)]
+    session_start: Annotated[int, Meta(ge=-1)]
     """A log position that some node had applied when the client chose its ID.
 
     It distinguishes a new session from an expired one. See `paxos_twisted.statemachine.sessions`.
@@ -33,7 +33,7 @@ class Command(msgspec.Struct, Generic[Op], array_like=True, tag=1, frozen=True, 
 
 
 @final
-class Series(msgspec.Struct, Generic[Ops], array_like=True, tag=11, frozen=True, gc=False, forbid_unknown_fields=True):
+class OpBatch(msgspec.Struct, Generic[Ops], array_like=True, tag=11, frozen=True, gc=False, forbid_unknown_fields=True):
     """Several operations of one session in one request, applied consecutively and exactly once.
 
     The batch occupies one slot per operation, but is stored entirely in the first; the rest are no-ops (see
@@ -42,7 +42,7 @@ class Series(msgspec.Struct, Generic[Ops], array_like=True, tag=11, frozen=True,
     """
 
     client: Annotated[ClientId, Meta(ge=0)]
-    birth: Annotated[int, Meta(ge=-1)]
+    session_start: Annotated[int, Meta(ge=-1)]
     seq: Annotated[int, Meta(ge=1)]
     """Sequence number of the whole batch."""
     ack: Annotated[int, Meta(ge=1)]
@@ -51,9 +51,9 @@ class Series(msgspec.Struct, Generic[Ops], array_like=True, tag=11, frozen=True,
     """Between 1 and `OP_BATCH_MAX` operations in the application's `PackedOps` encoding."""
 
 
-def request_type(op_type: Any, series_type: Any) -> Any:
+def make_request_type(op_type: Any, op_batch_type: Any) -> Any:
     """Return the type for decoding an application's requests. `op_batch_type` is None without batch support."""
-    return Command[op_type] if series_type is None else Command[op_type] | Series[series_type]
+    return Command[op_type] if op_batch_type is None else Command[op_type] | OpBatch[op_batch_type]
 
 
 NOOP = b"\xc0"
@@ -70,15 +70,15 @@ class Barrier(msgspec.Struct, array_like=True, tag=0, frozen=True, gc=False, for
     seq: ClassVar[int] = 0
     op: ClassVar[None] = None
 
-    oldest: int = 0
+    oldest_generation: int = 0
     """Oldest generation to keep. Sessions that have been idle since before it expire."""
 
 
-BARRIER_HEAD = msgspec.msgpack.encode(Barrier())[:2]
+BARRIER_PREFIX = msgspec.msgpack.encode(Barrier())[:2]
 """Common prefix of all encoded barriers."""
 
 
-class Seat(msgspec.Struct, array_like=True, frozen=True, gc=False, forbid_unknown_fields=True):
+class MemberInfo(msgspec.Struct, array_like=True, frozen=True, gc=False, forbid_unknown_fields=True):
     """The identity and addresses of a cluster member."""
 
     node: NodeId
@@ -86,11 +86,11 @@ class Seat(msgspec.Struct, array_like=True, frozen=True, gc=False, forbid_unknow
     """The `host:port` for clients and peers."""
     http: str
     """The `host:port` for HTTP, or "" if HTTP is disabled."""
-    identity: str
+    storage_id: str
     """Random ID of the data directory. A node that loses its disk gets a new one and is no longer this member."""
 
 
-class Seal(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False, forbid_unknown_fields=True):
+class Reconfiguration(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False, forbid_unknown_fields=True):
     """An internal command that ends an epoch and transfers the state to the next membership.
 
     Every replica ignores commands that are decided after it in the same epoch.
@@ -98,11 +98,11 @@ class Seal(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False, forbid
 
     epoch: int
     """The epoch to end. The command has no effect in any other epoch."""
-    members: tuple[Seat, ...]
+    members: tuple[MemberInfo, ...]
     """Members of the next epoch. The order matters, because primary-backup derives its first view from it."""
     position: Slot
     """Starting position of the next epoch, for engines whose replicas number commands differently."""
-    format: int = NEWEST
+    format: int = LATEST_FORMAT
     """Cluster format version of the next epoch."""
     leader: NodeId = NO_NODE
     """Node that leads the next epoch without an election, or `NO_NODE`."""
@@ -115,19 +115,19 @@ class Seal(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False, forbid
 class UserChange(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False, forbid_unknown_fields=True):
     """An internal command that modifies the user table. See `paxos_twisted.statemachine.users`."""
 
-    word: str
+    nonce: str
     """Random value that matches the outcome to the waiting admin request."""
     time_ms: int
     """Time of the request in Unix milliseconds."""
     kind: Literal["set", "remove", "log-out", "password", "token", "limit", "weigh"]
     name: str
-    rights: tuple[str, ...] = ()
+    permissions: tuple[str, ...] = ()
     """For "set": the user's complete new permissions."""
-    key: str = ""
+    token_hash: str = ""
     """For "password" and "token": the SHA-256 hash of the credential."""
-    ends_ms: int = 0
+    expires_ms: int = 0
     """For "token": the expiry time in Unix milliseconds."""
-    bytes_max: int = 0
+    quota_bytes: int = 0
     """For "set-quota": the user's quota, or 0 for half of the state quota."""
     issued_ms: tuple[int, ...] = ()
     """For "revoke-credentials" and "delete": the known issue times of the user's certificates.
@@ -140,25 +140,25 @@ class UserChange(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False, 
     op: ClassVar[None] = None
 
 
-WEIGH = msgspec.msgpack.encode(UserChange("", 0, "weigh", ""))
+RECOMPUTE_USAGE = msgspec.msgpack.encode(UserChange("", 0, "weigh", ""))
 """Encoded command that makes all replicas recompute quota usage at the same point."""
 
-Own = Barrier | Seal | UserChange
+InternalCommand = Barrier | Reconfiguration | UserChange
 """Commands that replicas propose themselves. Each interferes with every other command."""
 
 
 Run = bytes
 """Concatenated encoded commands of consecutive slots."""
 
-_split = msgspec.msgpack.Decoder(list[msgspec.Raw])
+_raw_decoder = msgspec.msgpack.Decoder(list[msgspec.Raw])
 
 
-def as_run(raw: bytes, series: "Series[Any]") -> Run:
+def pad_op_batch(raw: bytes, op_batch: "OpBatch[Any]") -> Run:
     """Pad the encoded batch `raw` with no-ops to a run of one slot per operation."""
-    return raw + NOOP * (len(series.ops) - 1)
+    return raw + NOOP * (len(op_batch.ops) - 1)
 
 
-def array_of(body: Run, count: int) -> bytes:
+def wrap_in_array(body: Run, count: int) -> bytes:
     """Wrap a run in a msgpack array, so that it can be decoded in one call."""
     return b"\xdd" + count.to_bytes(4, "big") + body
 
@@ -169,29 +169,29 @@ def split_run(body: Run, count: int) -> list[bytes]:
     Raises:
         msgspec.DecodeError: `body` does not contain exactly `count` commands.
     """
-    return [bytes(raw) for raw in _split.decode(array_of(body, count))]
+    return [bytes(raw) for raw in _raw_decoder.decode(wrap_in_array(body, count))]
 
 
-def is_run(body: Run, count: int) -> bool:
+def is_valid_run(body: Run, count: int) -> bool:
     """Return whether `body` contains exactly `count` msgpack values."""
     if count > len(body):
         return False
     commands = body.rstrip(NOOP)
     noops = len(body) - len(commands)
-    if 1 < noops < count and is_run(commands, count - noops):
+    if 1 < noops < count and is_valid_run(commands, count - noops):
         return True  # Fast path for an `OpBatch`: its padding need not be decoded.
     try:
-        _split.decode(array_of(body, count))
+        _raw_decoder.decode(wrap_in_array(body, count))
     except (msgspec.DecodeError, RecursionError):
         return False
     return True
 
 
-def cut_run(body: Run, count: int, at: int) -> tuple[Run, Run]:
+def cut_run(body: Run, count: int, index: int) -> tuple[Run, Run]:
     """Split a run in two before the command at `index`, where `0 < index < count`."""
-    assert 0 < at < count
+    assert 0 < index < count
     parts = split_run(body, count)
-    head = b"".join(parts[:at])
+    head = b"".join(parts[:index])
     return head, body[len(head) :]
 
 
@@ -203,10 +203,10 @@ def slice_run(body: Run, count: int, start: int, length: int) -> Run:
     return b"".join(split_run(body, count)[start : start + length])
 
 
-class Refusal(msgspec.Struct, frozen=True, gc=False):
+class Rejection(msgspec.Struct, frozen=True, gc=False):
     """The deterministic outcome of a command that the state machine did not apply or rolled back."""
 
     reason: str
     """Error code: a key of `paxos_twisted.protocol.client.REJECTION_MESSAGES`."""
-    rights: tuple[str, ...] = ()
+    permissions: tuple[str, ...] = ()
     """The permissions that the operation requires, if the reason is "forbidden"."""

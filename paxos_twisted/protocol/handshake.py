@@ -35,7 +35,7 @@ class ClientWelcome(msgspec.Struct, array_like=True, tag=101, frozen=True):
     """Last applied slot, to be used as `session_start` by sessions created now."""
     window: int
     """Maximum number of unacknowledged requests per session."""
-    reads: bool = False
+    supports_read_index: bool = False
     """Whether reads may bypass the log, in a `ReadRequestBatch`."""
 
 
@@ -58,7 +58,7 @@ class PeerHello(msgspec.Struct, array_like=True, tag=102, frozen=True):
     """Digest of the settings that must match on all nodes, such as the engine, application, alpha and members."""
     epoch: int = 0
     """Number of reconfigurations so far."""
-    rescue: Name = ""
+    forced_recovery_id: Name = ""
     """ID of the forced recovery that created this cluster, or "" if there was none."""
 
 
@@ -70,7 +70,7 @@ class PeerWelcome(msgspec.Struct, array_like=True, tag=103, frozen=True):
     receiver: NodeId
 
 
-class Rejected(msgspec.Struct, array_like=True, tag=104, frozen=True):
+class HandshakeRejected(msgspec.Struct, array_like=True, tag=104, frozen=True):
     """The reply to a failed handshake. The node closes the connection after sending it."""
 
     reason: Name
@@ -83,5 +83,5 @@ class Rejected(msgspec.Struct, array_like=True, tag=104, frozen=True):
 
 
 Hello = ClientHello | PeerHello
-ClientGreeting = ClientWelcome | UserWelcome | Rejected
-PeerGreeting = PeerWelcome | Rejected
+ClientHandshakeReply = ClientWelcome | UserWelcome | HandshakeRejected
+PeerHandshakeReply = PeerWelcome | HandshakeRejected

@@ -16,72 +16,76 @@ throttling.
 
 from paxos_twisted.common.limits import Limits
 
-HELP_MS = 2000
+TRANSFER_WINDOW_MS = 2000
 """Window for measuring the transfer rate. A peer that requests nothing for this long counts as idle."""
 
 
-class Laggards:
+class CatchUpThrottle:
     """Tracker of catch-up traffic that decides when to retain the log and throttle clients."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
-        self._given_bytes = 0  # Since the latest snapshot. Resent chunks count once.
-        self._pieces = 0
-        self._told_bytes = 0  # Last observed value of the engine's cumulative counter.
-        self._asked_ms: int | None = None
-        self._fetched_ms: int | None = None
-        self._since: tuple[int, int] = (0, 0)  # (time, bytes sent) at the start of the rate window.
-        self._is_swift = False
-        self._is_lost = False
+        self._sent_bytes = 0  # Since the latest snapshot. Resent chunks count once.
+        self._chunks_sent = 0
+        self._catch_up_bytes = 0  # Last observed value of the engine's cumulative counter.
+        self._last_request_ms: int | None = None
+        self._last_chunk_ms: int | None = None
+        self._window_start: tuple[int, int] = (0, 0)  # (time, bytes sent) at the start of the rate window.
+        self._is_fast_enough = False
+        self._is_snapshot_unreadable = False
 
     def on_snapshot(self) -> None:
         """Reset the counters after a new snapshot becomes available."""
-        self._given_bytes = self._pieces = 0
-        self._since = self._since[0], 0
-        self._is_lost = False
+        self._sent_bytes = self._chunks_sent = 0
+        self._window_start = self._window_start[0], 0
+        self._is_snapshot_unreadable = False
 
-    def on_loss(self) -> None:
+    def on_chunk_unreadable(self) -> None:
         """Record that a chunk is unreadable, which makes the latest snapshot useless to peers."""
-        self._is_lost = True
+        self._is_snapshot_unreadable = True
 
-    def on_piece(self, index: int, size: int, now_ms: int) -> None:
+    def on_chunk_sent(self, index: int, size: int, now_ms: int) -> None:
         """Record that a chunk of the latest snapshot was sent."""
-        self._ask(now_ms)
-        self._fetched_ms = now_ms
-        if index == self._pieces:
-            self._pieces += 1
-            self._given_bytes += size
+        self._record_request(now_ms)
+        self._last_chunk_ms = now_ms
+        if index == self._chunks_sent:
+            self._chunks_sent += 1
+            self._sent_bytes += size
 
-    def on_tick(self, told_bytes: int, now_ms: int) -> None:
+    def on_tick(self, catch_up_bytes: int, now_ms: int) -> None:
         """Update the transfer rate, given the total catch-up bytes that the engine has sent."""
-        if told_bytes != self._told_bytes:
-            self._ask(now_ms)
-            self._given_bytes += told_bytes - self._told_bytes
-            self._told_bytes = told_bytes
-        if self._asked_ms is not None and now_ms - self._asked_ms >= HELP_MS:
-            self._asked_ms = None
-        if self._fetched_ms is not None and now_ms - self._fetched_ms >= HELP_MS:
-            self._fetched_ms = None
-        since_ms, given_bytes = self._since
-        if now_ms - since_ms >= HELP_MS:
-            self._is_swift = self._given_bytes - given_bytes >= self._limits.slowest_bytes
-            self._since = now_ms, self._given_bytes
+        if catch_up_bytes != self._catch_up_bytes:
+            self._record_request(now_ms)
+            self._sent_bytes += catch_up_bytes - self._catch_up_bytes
+            self._catch_up_bytes = catch_up_bytes
+        if self._last_request_ms is not None and now_ms - self._last_request_ms >= TRANSFER_WINDOW_MS:
+            self._last_request_ms = None
+        if self._last_chunk_ms is not None and now_ms - self._last_chunk_ms >= TRANSFER_WINDOW_MS:
+            self._last_chunk_ms = None
+        start_ms, start_bytes = self._window_start
+        if now_ms - start_ms >= TRANSFER_WINDOW_MS:
+            self._is_fast_enough = self._sent_bytes - start_bytes >= self._limits.min_transfer_bytes
+            self._window_start = now_ms, self._sent_bytes
 
-    def _ask(self, now_ms: int) -> None:
-        if self._asked_ms is None:
-            self._is_swift = True  # Assumed until the first measurement.
-            self._since = now_ms, self._given_bytes
-        self._asked_ms = now_ms
+    def _record_request(self, now_ms: int) -> None:
+        if self._last_request_ms is None:
+            self._is_fast_enough = True  # Assumed until the first measurement.
+            self._window_start = now_ms, self._sent_bytes
+        self._last_request_ms = now_ms
 
     @property
-    def are_fetching(self) -> bool:
+    def is_snapshot_in_use(self) -> bool:
         """Whether a peer is downloading the latest snapshot and can still complete it."""
-        return self._fetched_ms is not None and not self._is_lost
+        return self._last_chunk_ms is not None and not self._is_snapshot_unreadable
 
-    def need_log(self, log_bytes: int) -> bool:
+    def should_retain_log(self, log_bytes: int) -> bool:
         """Return whether to postpone compaction, given the log size since the latest snapshot."""
-        return self._asked_ms is not None and (log_bytes < self._limits.log_kept_bytes or self._is_swift)
+        return self._last_request_ms is not None and (
+            log_bytes < self._limits.log_retention_bytes or self._is_fast_enough
+        )
 
-    def are_outrun(self, log_bytes: int) -> bool:
+    def should_throttle(self, log_bytes: int) -> bool:
         """Return whether clients are writing faster than lagging peers can catch up."""
-        return self.need_log(log_bytes) and log_bytes >= self._limits.log_kept_bytes + self._given_bytes // 2
+        return (
+            self.should_retain_log(log_bytes) and log_bytes >= self._limits.log_retention_bytes + self._sent_bytes // 2
+        )

@@ -9,17 +9,17 @@ from typing import Final
 
 from paxos_twisted.common.types import NodeId
 
-STEP_MS: Final = 1000
+STEP_TOLERANCE_MS: Final = 1000
 """Largest wall-clock step that is accepted immediately as a routine correction."""
 
-SETTLED_MS: Final = 60_000
+SETTLE_TIME_MS: Final = 60_000
 """Time for which a clock must be steady after a larger step to be trusted again, unless peers confirm it."""
 
-PATIENCE_MS: Final = 5000
+SYNC_TIMEOUT_MS: Final = 5000
 """Maximum time that a starting node waits for its peers' clock readings before issuing timestamps."""
 
 
-class AgreedTime:
+class ClusterClock:
     """One node's estimate of the cluster's wall-clock time.
 
     Args:
@@ -32,50 +32,54 @@ class AgreedTime:
         self._wall_ms = wall_ms
         self._monotonic_ms = monotonic_ms
         self._offset = wall_ms() - monotonic_ms()  # Trusted offset between the clocks.
-        self._stepped = self._offset  # Offset observed since the last step.
-        self._stepped_ms = 0
-        self._patience_ms = monotonic_ms() + PATIENCE_MS
-        self._members = members
-        self._others: dict[NodeId, int] = {}  # Each peer's time minus the local monotonic time.
+        self._step_offset = self._offset  # Offset observed since the last step.
+        self._last_step_ms = 0
+        self._sync_deadline_ms = monotonic_ms() + SYNC_TIMEOUT_MS
+        self._cluster_size = members
+        self._peer_offsets: dict[NodeId, int] = {}  # Each peer's time minus the local monotonic time.
 
     @property
-    def own_ms(self) -> int:
+    def local_time_ms(self) -> int:
         """The local wall-clock time without unconfirmed steps, as reported to peers."""
         now = self._monotonic_ms()
         offset = self._wall_ms() - now
-        if abs(offset - self._offset) > STEP_MS and not self._is_shared(offset):
-            if abs(offset - self._stepped) > STEP_MS:
-                self._stepped, self._stepped_ms = offset, now
-            if now - self._stepped_ms < SETTLED_MS:
+        if abs(offset - self._offset) > STEP_TOLERANCE_MS and not self._is_confirmed_by_peers(offset):
+            if abs(offset - self._step_offset) > STEP_TOLERANCE_MS:
+                self._step_offset, self._last_step_ms = offset, now
+            if now - self._last_step_ms < SETTLE_TIME_MS:
                 return now + self._offset
-        self._offset = self._stepped = offset
+        self._offset = self._step_offset = offset
         return now + offset
 
     @property
-    def is_known(self) -> bool:
+    def is_ready(self) -> bool:
         """Whether enough peers have reported their time, or the wait for them has timed out."""
-        return len(self._others) >= self._members // 2 or self._monotonic_ms() >= self._patience_ms
+        return len(self._peer_offsets) >= self._cluster_size // 2 or self._monotonic_ms() >= self._sync_deadline_ms
 
-    def hear(self, node: NodeId, own_ms: int) -> None:
+    def on_peer_time(self, node: NodeId, time_ms: int) -> None:
         """Record a clock reading that was just received from a peer."""
-        self._others[node] = own_ms - self._monotonic_ms()
+        self._peer_offsets[node] = time_ms - self._monotonic_ms()
 
     def __call__(self) -> int:
         """Return the cluster time in Unix milliseconds."""
         now = self._monotonic_ms()
-        own = self.own_ms - now
-        voices = list(self._others.values())
+        local_offset = self.local_time_ms - now
+        offsets = list(self._peer_offsets.values())
         # While some peers are missing, omit the local reading if it would cause a tie. A node that starts with a wrong
         # clock then defers to its peers.
-        if len(voices) % 2 == 0 or len(voices) + 1 == self._members:
-            voices.append(own)
-        return now + _middle(voices, own)
+        if len(offsets) % 2 == 0 or len(offsets) + 1 == self._cluster_size:
+            offsets.append(local_offset)
+        return now + _median(offsets, local_offset)
 
-    def _is_shared(self, offset: int) -> bool:
-        return bool(self._others) and abs(offset - _middle(self._others.values(), offset)) <= STEP_MS
+    def _is_confirmed_by_peers(self, offset: int) -> bool:
+        return (
+            bool(self._peer_offsets) and abs(offset - _median(self._peer_offsets.values(), offset)) <= STEP_TOLERANCE_MS
+        )
 
 
-def _middle(voices: Collection[int], own: int) -> int:
+def _median(offsets: Collection[int], local_offset: int) -> int:
     """Return the median. For an even count, choose the middle value closer to `local_offset`."""
-    ordered = sorted(voices)
-    return min(ordered[(len(ordered) - 1) // 2], ordered[len(ordered) // 2], key=lambda voice: abs(voice - own))
+    ordered = sorted(offsets)
+    return min(
+        ordered[(len(ordered) - 1) // 2], ordered[len(ordered) // 2], key=lambda offset: abs(offset - local_offset)
+    )

@@ -9,12 +9,12 @@ from typing import Any
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import DiskState, LinkState
-from paxos_twisted.protocol.command import Command, Series
+from paxos_twisted.protocol.command import Command, OpBatch
 from paxos_twisted.replica.driver import Driver
-from paxos_twisted.replica.reads import Asked
+from paxos_twisted.replica.reads import ReadBatch
 
 
-class Inputs:
+class FailStopDriver:
     """Entry points through which the network, the disk and timers call the driver. They never raise.
 
     Args:
@@ -32,14 +32,14 @@ class Inputs:
         """Whether the node has failed or stopped, so that inputs are ignored."""
 
     @property
-    def room(self) -> int:
+    def admission_budget(self) -> int:
         """The remaining cost budget for new requests."""
-        return self.driver.intake.room
+        return self.driver.proposal_queue.admission_budget
 
     @property
-    def is_outrun(self) -> bool:
+    def is_throttled(self) -> bool:
         """Whether backpressure currently restricts admission to cheap requests."""
-        return self.driver.intake.is_outrun
+        return self.driver.proposal_queue.is_throttled
 
     @property
     def leader(self) -> NodeId:
@@ -47,14 +47,14 @@ class Inputs:
         return self.driver.leader
 
     @property
-    def has_much_to_do(self) -> bool:
+    def is_busy(self) -> bool:
         """Whether replies are delayed by load."""
-        return self.driver.intake.has_much_to_do
+        return self.driver.proposal_queue.is_busy
 
     @property
-    def writes_done(self) -> int:
+    def durable_write_no(self) -> int:
         """The number of the last durable write."""
-        return self.driver.writes.durable_no
+        return self.driver.writes.durable_write_no
 
     def call(self, function: Callable[..., object], *arguments: Any) -> None:
         """Call `function` unless the node has stopped, and stop the node if it raises."""
@@ -65,14 +65,14 @@ class Inputs:
         except Exception:
             self._fail(f"in {getattr(function, '__qualname__', function)}")
 
-    def on_requests(self, body: bytes, commands: Sequence[Command[Any]], price: int) -> None:
-        self.call(self.driver.on_requests, body, commands, price)
+    def on_requests(self, body: bytes, commands: Sequence[Command[Any]], cost: int) -> None:
+        self.call(self.driver.on_requests, body, commands, cost)
 
-    def on_series(self, raw: bytes, series: Series[Any]) -> None:
-        self.call(self.driver.on_request, raw, series)
+    def on_op_batch(self, raw: bytes, op_batch: OpBatch[Any]) -> None:
+        self.call(self.driver.on_request, raw, op_batch)
 
-    def on_reads(self, asked: Asked) -> None:
-        self.call(self.driver.on_reads, asked)
+    def on_reads(self, batch: ReadBatch) -> None:
+        self.call(self.driver.on_reads, batch)
 
     def on_message(self, src: NodeId, message: Any) -> None:
         if self.is_stopped:
@@ -80,7 +80,7 @@ class Inputs:
         try:
             self.driver.on_message(src, message)
         except Exception:
-            self._fail(f"taking a {type(message).__name__} from node {src}")
+            self._fail(f"handling {type(message).__name__} from node {src}")
 
     def on_persisted(self, write_no: int) -> None:
         if self.is_stopped:
@@ -88,7 +88,7 @@ class Inputs:
         try:
             self.driver.on_persisted(write_no)
         except Exception:
-            self._fail("when a write was durable")
+            self._fail("handling a write completion")
 
     def on_tick(self, now_ms: int) -> None:
         self.call(self.driver.on_tick, now_ms)
@@ -107,6 +107,6 @@ class Inputs:
         except Exception:
             self._fail("at the end of a turn")
 
-    def _fail(self, doing: str) -> None:
+    def _fail(self, activity: str) -> None:
         self.is_stopped = True
-        self._on_failure(doing)
+        self._on_failure(activity)

@@ -11,14 +11,14 @@ from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.events import Event
 from paxos_twisted.consensus.records import Record
 from paxos_twisted.protocol.client import Reply
-from paxos_twisted.protocol.command import Command, Seal, Series
+from paxos_twisted.protocol.command import Command, OpBatch, Reconfiguration
 
 
 class Disk(Protocol):
     """Asynchronous durable storage for the log and snapshots."""
 
     @property
-    def room_bytes(self) -> int:
+    def free_bytes(self) -> int:
         """The remaining disk space."""
         ...
 
@@ -33,7 +33,7 @@ class Disk(Protocol):
         """
         ...
 
-    def read_piece(self, slot: Slot, index: int, then: Callable[[bytes | None], None]) -> None:
+    def read_chunk(self, slot: Slot, index: int, callback: Callable[[bytes | None], None]) -> None:
         """Read a chunk of the durable snapshot asynchronously.
 
         Args:
@@ -52,10 +52,10 @@ class Network(Protocol):
         ...
 
 
-class Clients(Protocol):
+class ReplySink(Protocol):
     """Destination for replies to the clients connected to this node."""
 
-    def answer(self, commands: Sequence[Command[Any] | Series[Any] | None], results: Sequence[Any]) -> None:
+    def send_results(self, commands: Sequence[Command[Any] | OpBatch[Any] | None], results: Sequence[Any]) -> None:
         """Send results from `ReplicatedState.apply` to the clients that submitted the commands to this node."""
         ...
 
@@ -64,15 +64,15 @@ class Clients(Protocol):
         ...
 
 
-class Feeds(Protocol):
+class EventPublisher(Protocol):
     """Publisher of application events to this node's subscribers. See `Application.read_events`."""
 
     @property
-    def is_followed(self) -> bool:
+    def has_subscribers(self) -> bool:
         """Whether there is at least one subscription."""
         ...
 
-    def on_applied(self, commands: Sequence[Command[Any] | Series[Any] | None], results: Sequence[Any]) -> None:
+    def on_applied(self, commands: Sequence[Command[Any] | OpBatch[Any] | None], results: Sequence[Any]) -> None:
         """Mark the topics to which the applied commands added events."""
         ...
 
@@ -85,7 +85,7 @@ class Feeds(Protocol):
         ...
 
 
-class Meter(Protocol):
+class LatencyRecorder(Protocol):
     """Recorder of the driver's latency measurements."""
 
     def on_commit(self, seconds: float) -> None:
@@ -101,14 +101,14 @@ class Meter(Protocol):
         ...
 
 
-class Shell(Protocol):
+class DriverHost(Protocol):
     """The runtime that schedules a driver and handles its lifecycle events."""
 
     def flush_soon(self) -> None:
         """Schedule one call to `Driver.flush` for the end of this reactor turn."""
         ...
 
-    def hurry(self, *, is_write_awaited: bool) -> None:
+    def flush_io(self, *, is_write_awaited: bool) -> None:
         """Transmit buffered messages now. If `is_write_awaited`, also start the pending disk write."""
         ...
 
@@ -120,6 +120,6 @@ class Shell(Protocol):
         """Record an event in logs and metrics."""
         ...
 
-    def on_sealed(self, seal: Seal) -> None:
+    def on_reconfigured(self, reconfiguration: Reconfiguration) -> None:
         """Replace this driver, which applies no further commands, with one for the next epoch."""
         ...

@@ -10,13 +10,13 @@ import msgspec
 
 from paxos_twisted.common.types import ClientId, Slot
 from paxos_twisted.protocol.command import CLIENT_ID_MAX, Command
-from paxos_twisted.replica.cluster_clock import AgreedTime
+from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.statemachine.application import Application
 
-DUE_EVERY_MS: Final = 100
+DUE_POLL_INTERVAL_MS: Final = 100
 """Interval between polls for due operations. It bounds how late an auction closes while there is a leader."""
 
-DUE_AGAIN_MS: Final = 1000
+DUE_RETRY_INTERVAL_MS: Final = 1000
 """Time after which an operation that is still due is proposed again.
 
 The first proposal may have been lost in a leader change, or its session may have expired.
@@ -37,45 +37,47 @@ class ProposerTime:
         rng: Generates the client IDs under which due operations are proposed.
     """
 
-    def __init__(self, application: Application, date: AgreedTime, rng: Random) -> None:
-        self.stamps = application.stamps
+    def __init__(self, application: Application, cluster_clock: ClusterClock, rng: Random) -> None:
+        self.uses_timestamps = application.uses_timestamps
         self.has_deadlines = application.has_deadlines
-        self.proposed = 0
+        self.proposed_count = 0
         """Number of due operations proposed so far."""
         self._application = application
-        self.date = date
+        self.cluster_clock = cluster_clock
         self._rng = rng
         self._client = ClientId(0)
-        self._birth = -1
+        self._session_start = -1
         self._seq = 0
-        self._next_ms = 0
-        self._under_way: dict[Any, int] = {}  # Due operation -> time of its last proposal.
+        self._next_poll_ms = 0
+        self._in_flight: dict[Any, int] = {}  # Due operation -> time of its last proposal.
 
     def stamp(self, command: Command[Any]) -> Proposal:
         """Return the command with the current cluster time stamped into its operation."""
-        op = self._application.stamp(command.op, self.date())
-        stamped: Command[Any] = Command(command.client, command.birth, command.seq, command.ack, op)
+        op = self._application.stamp(command.op, self.cluster_clock())
+        stamped: Command[Any] = Command(command.client, command.session_start, command.seq, command.ack, op)
         return _encode(stamped), stamped
 
-    def due(self, now_ms: int, applied: Slot) -> list[Proposal]:
+    def poll_due(self, now_ms: int, applied: Slot) -> list[Proposal]:
         """Return the unstamped commands to propose, given the monotonic time and the last applied slot."""
-        if now_ms < self._next_ms or not self.date.is_known:
+        if now_ms < self._next_poll_ms or not self.cluster_clock.is_ready:
             return []
-        self._next_ms = now_ms + DUE_EVERY_MS
-        ops = self._application.due(self.date())
-        if not ops and not self._under_way:
+        self._next_poll_ms = now_ms + DUE_POLL_INTERVAL_MS
+        ops = self._application.due_operations(self.cluster_clock())
+        if not ops and not self._in_flight:
             return []
-        proposed = {op: self._under_way[op] for op in ops if op in self._under_way}
-        wanted = [op for op in ops if now_ms - proposed.get(op, now_ms - DUE_AGAIN_MS) >= DUE_AGAIN_MS]
-        if any(op in proposed for op in wanted) or not self._seq:
+        in_flight = {op: self._in_flight[op] for op in ops if op in self._in_flight}
+        to_propose = [
+            op for op in ops if now_ms - in_flight.get(op, now_ms - DUE_RETRY_INTERVAL_MS) >= DUE_RETRY_INTERVAL_MS
+        ]
+        if any(op in in_flight for op in to_propose) or not self._seq:
             self._client = ClientId(self._rng.randint(1, CLIENT_ID_MAX))
-            self._birth, self._seq = applied, 0
-        self._under_way = proposed | dict.fromkeys(wanted, now_ms)
-        return [self._proposal(op) for op in wanted]
+            self._session_start, self._seq = applied, 0
+        self._in_flight = in_flight | dict.fromkeys(to_propose, now_ms)
+        return [self._make_proposal(op) for op in to_propose]
 
-    def _proposal(self, op: Any) -> Proposal:
+    def _make_proposal(self, op: Any) -> Proposal:
         self._seq += 1
-        self.proposed += 1
+        self.proposed_count += 1
         # No client awaits the result, so each command acknowledges all its predecessors.
-        command: Command[Any] = Command(self._client, self._birth, self._seq, self._seq, op)
+        command: Command[Any] = Command(self._client, self._session_start, self._seq, self._seq, op)
         return _encode(command), command

@@ -17,39 +17,39 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from paxos_twisted.common.portability import HAS_EPOLL
-from paxos_twisted.server.turn import Turn
+from paxos_twisted.server.turn import TurnScheduler
 from paxos_twisted.transport.interfaces import Reactor
 
 _log = Logger()
 
-NEXT_S: Final = 0.001
+POLL_TIMEOUT_S: Final = 0.001
 """Time to wait for a follow-up event before returning to the reactor.
 
 With a single command in flight, the next event (an fsync completion or a vote) usually arrives within this time, and
 waiting is cheaper than a reactor iteration. Under load the poller does not wait, so that larger batches build up.
 """
 
-STAY_S: Final = 0.002
+TIME_SLICE_S: Final = 0.002
 """Time after which the poller yields to the reactor, so that timers and other descriptors are serviced."""
 
 
-def gathered(reactor: Reactor, turn: Turn) -> Reactor:
+def make_batching_reactor(reactor: Reactor, turn: TurnScheduler) -> Reactor:
     """Return a reactor proxy that batches reads, or `reactor` itself if epoll is unavailable."""
-    return cast(Reactor, _Gathered(reactor, turn)) if HAS_EPOLL else reactor
+    return cast(Reactor, _BatchPoller(reactor, turn)) if HAS_EPOLL else reactor
 
 
-class _Gathered:
+class _BatchPoller:
     """Reactor proxy that polls readers itself and delegates everything else. Implements `IReadDescriptor`."""
 
     disconnected = False
 
-    def __init__(self, reactor: Any, turn: Turn) -> None:
+    def __init__(self, reactor: Any, turn: TurnScheduler) -> None:
         self._reactor = reactor
         self._turn = turn
         self._poller = select.epoll()
         self._readers: dict[int, Any] = {}
-        self._found: list[tuple[int, int]] = []
-        self._left = 0.0  # When `doRead` last returned.
+        self._ready_events: list[tuple[int, int]] = []
+        self._last_read_at = 0.0  # When `doRead` last returned.
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._reactor, name)
@@ -80,31 +80,36 @@ class _Gathered:
         """Read all ready descriptors and end the turn, then keep polling while events arrive one at a time."""
         clock, poll, readers = self._reactor.seconds, self._poller.poll, self._readers
         now = clock()
-        until = now + STAY_S if now < self._left + NEXT_S else now
-        self._found = poll(0, len(readers))
-        while self._found:
-            if self._turn.take(self._read) or len(self._found) > 1 or not readers or clock() >= until:
+        deadline = now + TIME_SLICE_S if now < self._last_read_at + POLL_TIMEOUT_S else now
+        self._ready_events = poll(0, len(readers))
+        while self._ready_events:
+            if (
+                self._turn.run_turn(self._read_ready)
+                or len(self._ready_events) > 1
+                or not readers
+                or clock() >= deadline
+            ):
                 break
-            self._found = poll(NEXT_S, len(readers))
-        self._left = clock()
+            self._ready_events = poll(POLL_TIMEOUT_S, len(readers))
+        self._last_read_at = clock()
 
-    def _read(self) -> None:
+    def _read_ready(self) -> None:
         """Read each ready descriptor once.
 
         A closed or failed descriptor is moved to the real reactor, which detects the same condition and cleans up.
         """
-        find = self._readers.get
-        for fd, event in self._found:
-            reader = find(fd)
+        get_reader = self._readers.get
+        for fd, event in self._ready_events:
+            reader = get_reader(fd)
             if reader is None:
                 continue  # Closed while an earlier event was handled.
             try:
-                is_over = event != select.EPOLLIN or reader.doRead()
+                is_disconnected = event != select.EPOLLIN or reader.doRead()
             except Exception:  # Like the reactor, log the error and drop only this connection.
                 _log.failure("reading from {reader} failed", reader=reader)
                 reader.connectionLost(Failure())  # type: ignore[no-untyped-call]
                 continue
-            if is_over:
+            if is_disconnected:
                 self.removeReader(reader)
                 self._reactor.addReader(reader)
 
@@ -120,21 +125,21 @@ class _Gathered:
             reader.connectionLost(reason)
 
 
-class Calls:
+class CrossThreadCallQueue:
     """Pipe-based equivalent of `callFromThread` that the batch poller can watch. Implements `IReadDescriptor`."""
 
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor
-        self._waiting: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
-        self._out, self._in = os.pipe()
-        os.set_blocking(self._out, False)
-        os.set_blocking(self._in, False)
+        self._pending: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
+        self._read_fd, self._write_fd = os.pipe()
+        os.set_blocking(self._read_fd, False)
+        os.set_blocking(self._write_fd, False)
         self._reactor.addReader(self)
 
-    def soon(self, function: Callable[..., object], *arguments: Any) -> None:
+    def call_soon(self, function: Callable[..., object], *arguments: Any) -> None:
         """Schedule a call on the reactor thread, in FIFO order. This method is thread-safe."""
-        self._waiting.append((function, arguments))
-        os.write(self._in, b"!")
+        self._pending.append((function, arguments))
+        os.write(self._write_fd, b"!")
 
     def close(self) -> None:
         """Release the pipe after the producing thread has exited."""
@@ -143,23 +148,23 @@ class Calls:
 
     def doRead(self) -> None:
         """Run all pending calls."""
-        os.read(self._out, 4096)  # Drain first, so that calls added from now on cause another wakeup.
-        waiting = self._waiting
-        while waiting:
-            function, arguments = waiting.popleft()
+        os.read(self._read_fd, 4096)  # Drain first, so that calls added from now on cause another wakeup.
+        pending = self._pending
+        while pending:
+            function, arguments = pending.popleft()
             try:
                 function(*arguments)
             except Exception:
-                _log.failure("{function}, called for a thread, failed", function=function)
+                _log.failure("cross-thread call to {function} failed", function=function)
 
     def fileno(self) -> int:
-        return self._out
+        return self._read_fd
 
     def logPrefix(self) -> str:
         return "calls"
 
     def connectionLost(self, reason: object = None) -> None:
         """Close both ends of the pipe."""
-        os.close(self._in)
-        os.close(self._out)
-        self._in = self._out = -1  # A late call must not write to a reused descriptor.
+        os.close(self._write_fd)
+        os.close(self._read_fd)
+        self._write_fd = self._read_fd = -1  # A late call must not write to a reused descriptor.

@@ -8,22 +8,22 @@ from paxos_twisted.common.address import Address
 from paxos_twisted.common.types import NodeId, Slot
 
 
-class Extras(msgspec.Struct, frozen=True, kw_only=True):
+class RuntimeOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Service address, recovery and testing options. All are disabled by default."""
 
-    service: Address | None = None
+    service_address: Address | None = None
     """An additional address on which the node accepts clients while it is the leader."""
-    on_lead: str = ""
+    on_promote: str = ""
     """Shell command to run on becoming the leader, typically to acquire a virtual IP address."""
-    on_follow: str = ""
+    on_demote: str = ""
     """Shell command to run at startup and on losing leadership."""
     applied_log: Path | None = None
     """File in which to record applied commands (see `paxos_twisted.observability.applied_log`)."""
-    answer_delay_ms: int = 0
+    reply_delay_ms: int = 0
     """Delay for replies to the application's delayable operations, such as auction bids."""
     loss: float = 0.0
     """Fraction of outgoing peer messages to drop."""
-    is_newest_copy: bool = False
+    trust_copy: bool = False
     """Whether to trust a copied data directory without confirmation from the peers."""
     skip_slots: frozenset[Slot] = frozenset()
     """Slots to skip as the initial leader of a new cluster.
@@ -32,7 +32,7 @@ class Extras(msgspec.Struct, frozen=True, kw_only=True):
     """
 
 
-NO_EXTRAS = Extras()
+DEFAULT_RUNTIME_OPTIONS = RuntimeOptions()
 
 
 class SkipSlotsError(ValueError):
@@ -59,10 +59,10 @@ def parse_slots(text: str) -> frozenset[Slot]:
     """
     slots = set()
     for part in text.split(","):
-        word = part.strip()
-        if not (word.isascii() and word.isdigit() and len(word) <= 9):
-            raise ValueError(f'"{word}" is not a slot; write 1,2,3')
-        slots.add(Slot(int(word)))
+        digits = part.strip()
+        if not (digits.isascii() and digits.isdigit() and len(digits) <= 9):
+            raise ValueError(f'"{digits}" is not a slot number; expected a list such as 1,2,3')
+        slots.add(Slot(int(digits)))
     if len(slots) > 1000:
-        raise ValueError(f"{len(slots)} slots; 1000 are allowed")
+        raise ValueError(f"at most 1000 slots can be skipped, got {len(slots)}")
     return frozenset(slots)

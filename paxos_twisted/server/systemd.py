@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
-from paxos_twisted.common.sanitize import visible
+from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.transport.interfaces import Clock
 
 log = Logger()
@@ -24,14 +24,14 @@ LAG_INTERVAL_S = 0.1
 """Time between lag measurements, short enough to detect any stall that a client would notice."""
 
 
-class Notifier:
+class SystemdNotifier:
     """Client for the sd_notify protocol."""
 
     def __init__(self, environ: Mapping[str, str]) -> None:
         path = environ.get("NOTIFY_SOCKET", "")
         # "@" denotes a Linux abstract socket. Other address types, such as vsock, are not supported.
         self.address = "\0" + path[1:] if path.startswith("@") else path if path.startswith("/") else ""
-        self.watchdog_s = _watchdog_s(environ)
+        self.watchdog_s = _read_watchdog_timeout(environ)
         """The watchdog timeout, or None if the watchdog is disabled for this process."""
 
     def send(self, *lines: str) -> bool:
@@ -46,15 +46,15 @@ class Notifier:
             return False
         return True
 
-    def ready(self, status: str) -> bool:
+    def notify_ready(self, status: str) -> bool:
         """Report that startup is complete."""
-        return self.send("READY=1", f"STATUS={_one_line(status)}")
+        return self.send("READY=1", f"STATUS={_to_single_line(status)}")
 
-    def status(self, text: str) -> bool:
+    def notify_status(self, text: str) -> bool:
         """Set the status line shown by `systemctl status`."""
-        return self.send(f"STATUS={_one_line(text)}")
+        return self.send(f"STATUS={_to_single_line(text)}")
 
-    def watchdog(self) -> bool:
+    def ping_watchdog(self) -> bool:
         """Reset the watchdog timer."""
         return self.send("WATCHDOG=1")
 
@@ -65,24 +65,28 @@ class Watchdog(Service):
     name = "watchdog"
 
     def __init__(
-        self, clock: Clock, notifier: Notifier, ready: Callable[[], str | None], interval_s: float = 0.25
+        self,
+        clock: Clock,
+        notifier: SystemdNotifier,
+        not_ready_reason: Callable[[], str | None],
+        interval_s: float = 0.25,
     ) -> None:
-        watched = notifier.watchdog_s
+        timeout_s = notifier.watchdog_s
         self.notifier = notifier
-        self.ready = ready
-        self.interval_s = min(interval_s, watched / 2) if watched else interval_s
+        self.not_ready_reason = not_ready_reason
+        self.interval_s = min(interval_s, timeout_s / 2) if timeout_s else interval_s
         self.is_ready = False
         self._reason: str | None = None
-        self._loop = LoopingCall(self._turn)
+        self._loop = LoopingCall(self._tick)
         self._loop.clock = clock  # type: ignore[assignment]  # Only `callLater` and `seconds` are used.
-        self._ended: Deferred[LoopingCall] | None = None
+        self._loop_done: Deferred[LoopingCall] | None = None
 
     def startService(self) -> None:
         """Start sending notifications if the process runs under systemd."""
         super().startService()
         if self.notifier.address:
-            self._ended = self._loop.start(self.interval_s)
-            self._ended.addErrback(lambda failure: log.failure("the watchdog failed", failure=failure))
+            self._loop_done = self._loop.start(self.interval_s)
+            self._loop_done.addErrback(lambda failure: log.failure("watchdog loop failed", failure=failure))
 
     def stopService(self) -> None:
         """Stop sending notifications.
@@ -93,18 +97,18 @@ class Watchdog(Service):
         if self._loop.running:
             self._loop.stop()
 
-    def _turn(self) -> None:
+    def _tick(self) -> None:
         if self.notifier.watchdog_s:
-            self.notifier.watchdog()
+            self.notifier.ping_watchdog()
         if self.is_ready:
             return
-        reason = self.ready()
+        reason = self.not_ready_reason()
         if reason is None:
             # Retried on the next tick if the socket's queue is full.
-            self.is_ready = self.notifier.ready("serving")
+            self.is_ready = self.notifier.notify_ready("serving")
         elif reason != self._reason:
             self._reason = reason
-            self.notifier.status(reason)
+            self.notifier.notify_status(reason)
 
 
 class LagProbe(Service):
@@ -116,16 +120,16 @@ class LagProbe(Service):
         self.clock = clock
         self.observe = observe
         """Callback that receives each lag measurement, in seconds."""
-        self._due = 0.0
-        self._loop = LoopingCall(self._turn)
+        self._due_at = 0.0
+        self._loop = LoopingCall(self._tick)
         self._loop.clock = clock  # type: ignore[assignment]  # Only `callLater` and `seconds` are used.
 
     def startService(self) -> None:
         """Start measuring."""
         super().startService()
-        self._due = self.clock.seconds() + LAG_INTERVAL_S
-        ended = self._loop.start(LAG_INTERVAL_S, now=False)
-        ended.addErrback(lambda failure: log.failure("the lag probe failed", failure=failure))
+        self._due_at = self.clock.seconds() + LAG_INTERVAL_S
+        loop_done = self._loop.start(LAG_INTERVAL_S, now=False)
+        loop_done.addErrback(lambda failure: log.failure("lag probe failed", failure=failure))
 
     def stopService(self) -> None:
         """Stop measuring."""
@@ -133,20 +137,20 @@ class LagProbe(Service):
         if self._loop.running:
             self._loop.stop()
 
-    def _turn(self) -> None:
+    def _tick(self) -> None:
         now = self.clock.seconds()
-        self.observe(max(0.0, now - self._due))
+        self.observe(max(0.0, now - self._due_at))
         # `LoopingCall` skips missed intervals and keeps its phase, so the expected time must do the same.
-        missed = int((now - self._due) / LAG_INTERVAL_S)
-        self._due += (missed + 1) * LAG_INTERVAL_S
+        missed = int((now - self._due_at) / LAG_INTERVAL_S)
+        self._due_at += (missed + 1) * LAG_INTERVAL_S
 
 
-def _watchdog_s(environ: Mapping[str, str]) -> float | None:
+def _read_watchdog_timeout(environ: Mapping[str, str]) -> float | None:
     if environ.get("WATCHDOG_PID", str(os.getpid())) != str(os.getpid()):
         return None
     microseconds = environ.get("WATCHDOG_USEC", "")
     return int(microseconds) / 1e6 if microseconds.isascii() and microseconds.isdigit() and int(microseconds) else None
 
 
-def _one_line(text: str) -> str:
-    return visible(" ".join(text.split()))
+def _to_single_line(text: str) -> str:
+    return escape_control_chars(" ".join(text.split()))

@@ -16,10 +16,10 @@ from paxos_twisted.transport.interfaces import Clock
 _log = Logger()
 
 
-class Pushable(Protocol):
+class BufferedWriter(Protocol):
     """A connection that buffers its output until the end of the turn."""
 
-    def push(self) -> None:
+    def write_pending(self) -> None:
         """Write the buffered output to the transport."""
         ...
 
@@ -28,78 +28,78 @@ class Pushable(Protocol):
         ...
 
 
-class Turn:
+class TurnScheduler:
     """Scheduler that ends each reactor turn with `before_flush`, `flush`, the pending writes and `after_flush`."""
 
     __slots__ = (
         "_clock",
         "_flushing",
-        "_pushes",
+        "_pending_writers",
+        "_reading",
         "_scheduled",
         "_stopped",
-        "_taking",
-        "after",
-        "before",
+        "after_flush",
+        "before_flush",
         "flush",
         "now",
-        "turns",
+        "turn_count",
     )
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._pushes: list[Pushable] = []
+        self._pending_writers: list[BufferedWriter] = []
         self._scheduled = False
         self._flushing = False
         self._stopped = False
-        self._taking = False
-        self.before: Callable[[], None] = _nothing
+        self._reading = False
+        self.before_flush: Callable[[], None] = _noop
         """Hook that submits the turn's requests to the driver. It must not raise."""
-        self.flush: Callable[[], None] = _nothing
+        self.flush: Callable[[], None] = _noop
         """Hook that flushes the driver's output. It must not raise."""
-        self.after: Callable[[], None] = _nothing
+        self.after_flush: Callable[[], None] = _noop
         """Hook that runs after all output has been written. It must not raise."""
-        self.turns = 0
+        self.turn_count = 0
         self.now = clock.seconds()
         """The time at which the latest end-of-turn processing started."""
 
-    def soon(self) -> None:
+    def schedule_flush(self) -> None:
         """Request a flush at the end of this turn. Repeated calls are cheap."""
         if not self._scheduled:
             self._scheduled = True
-            if not self._taking:
-                self._clock.callLater(0, self._end)
+            if not self._reading:
+                self._clock.callLater(0, self._end_turn)
 
-    def take(self, read: Callable[[], None]) -> bool:
+    def run_turn(self, read: Callable[[], None]) -> bool:
         """Call `read`, which must not raise, and end the turn immediately if it requests a flush.
 
         Returns:
             Whether another flush is scheduled on the reactor.
         """
-        is_ended_later, self._taking = self._scheduled, True
+        was_scheduled, self._reading = self._scheduled, True
         try:
             read()
-            if self._scheduled and not is_ended_later:
-                self._end()
+            if self._scheduled and not was_scheduled:
+                self._end_turn()
         finally:
-            self._taking = False
-        if self._scheduled and not is_ended_later:
+            self._reading = False
+        if self._scheduled and not was_scheduled:
             # Sockets must be polled before the next flush. The reactor runs the outer call before polling and the inner
             # call after it.
-            self._clock.callLater(0, self._clock.callLater, 0, self._end)
+            self._clock.callLater(0, self._clock.callLater, 0, self._end_turn)
         return self._scheduled
 
-    def push_soon(self, connection: Pushable) -> None:
+    def schedule_write(self, connection: BufferedWriter) -> None:
         """Write the connection's output after the flush. Call this once, when its buffer becomes non-empty."""
-        self._pushes.append(connection)
+        self._pending_writers.append(connection)
         if not self._flushing:
-            self.soon()
+            self.schedule_flush()
 
-    def push(self) -> None:
+    def write_pending(self) -> None:
         """Write all buffered output. A long flush may call this early to reduce latency."""
-        pushes, self._pushes = self._pushes, []
-        for connection in pushes:
+        writers, self._pending_writers = self._pending_writers, []
+        for connection in writers:
             try:
-                connection.push()
+                connection.write_pending()
             except Exception:
                 # A failure on one connection must not affect the others.
                 _log.failure("writing to {connection} failed", connection=connection)
@@ -108,15 +108,15 @@ class Turn:
     def stop(self) -> None:
         """Discard pending writes and disable further flushes."""
         self._stopped = True
-        self._pushes.clear()
+        self._pending_writers.clear()
 
-    def _end(self) -> None:
+    def _end_turn(self) -> None:
         if self._stopped:
             return
-        self.turns += 1
+        self.turn_count += 1
         self.now = self._clock.seconds()
         try:
-            self.before()
+            self.before_flush()
         finally:
             self._scheduled = False  # Cleared late, because this flush covers the requests just submitted.
         self._flushing = True
@@ -124,9 +124,9 @@ class Turn:
         self._flushing = False
         if self._stopped:  # The flush hit a fatal error.
             return
-        self.push()
-        self.after()
+        self.write_pending()
+        self.after_flush()
 
 
-def _nothing() -> None:
+def _noop() -> None:
     pass

@@ -4,10 +4,10 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, ClassVar, NamedTuple, Protocol, Self, get_args
 
-from paxos_twisted.common.format_version import NEWEST
-from paxos_twisted.common.limits import ROW_BYTES
+from paxos_twisted.common.format_version import LATEST_FORMAT
+from paxos_twisted.common.limits import ROW_OVERHEAD_BYTES
 from paxos_twisted.statemachine.table import Table
-from paxos_twisted.statemachine.users import ALL
+from paxos_twisted.statemachine.users import ALL_PERMISSIONS
 
 
 class Footprint(NamedTuple):
@@ -23,32 +23,32 @@ class Footprint(NamedTuple):
     """Whether the operation accesses all keys, including those not listed."""
 
 
-class Packed(Protocol):
+class PackedOps(Protocol):
     """A compact encoding of the 1 to `OP_BATCH_MAX` operations in an `OpBatch`.
 
     Implementations are msgspec structs that decode much faster than a list of operations.
     """
 
-    told_type: ClassVar[Any]
+    compact_result_type: ClassVar[Any]
     """The type returned by `compact_result`."""
 
     @classmethod
-    def of(cls, ops: Sequence[Any]) -> Self:
+    def from_ops(cls, ops: Sequence[Any]) -> Self:
         """Pack a non-empty sequence of operations."""
         ...
 
     def __len__(self) -> int: ...
 
-    def __getitem__(self, place: int) -> Any: ...
+    def __getitem__(self, index: int) -> Any: ...
 
     def __iter__(self) -> Iterator[Any]: ...
 
     @staticmethod
-    def brief(result: Any) -> Any:
+    def compact_result(result: Any) -> Any:
         """Reduce a result to the fields that cannot be derived from its operation."""
         ...
 
-    def results(self, told: Sequence[Any]) -> tuple[Any, ...]:
+    def expand_results(self, compact_results: Sequence[Any]) -> tuple[Any, ...]:
         """Reconstruct the full results from a reply.
 
         Args:
@@ -63,12 +63,12 @@ class Packed(Protocol):
         ...
 
 
-class Number(NamedTuple):
+class MetricSpec(NamedTuple):
     """The declaration of a Prometheus metric derived from the application state."""
 
     name: str
     """Metric name, such as "chat_rooms". A name ending in "_total" is a counter; any other is a gauge."""
-    meaning: str
+    description: str
     label: str = ""
     """Label name, or "" for an unlabeled metric. A labeled metric has one sample for each of `values`."""
     values: tuple[str, ...] = ()
@@ -99,7 +99,7 @@ class Application(ABC):
     result_type: Any
     """The type returned by `apply`."""
 
-    format: int = NEWEST
+    format: int = LATEST_FORMAT
     """The cluster format version. See `paxos_twisted.common.format_version`.
 
     Make changed behavior conditional on this value, so that all replicas switch at the same log position.
@@ -121,7 +121,7 @@ class Application(ABC):
     def tables(self) -> Iterable[Table[Any, Any]]:
         """Return the tables that make up the entire replicated state, always in the same order."""
 
-    def derive(self) -> None:
+    def rebuild_indexes(self) -> None:
         """Recompute derived data after a snapshot was installed or an operation was rolled back.
 
         The outcome must be the same as if the current rows had been written by `apply`.
@@ -132,7 +132,7 @@ class Application(ABC):
         """Return the name of `op` for metrics and histories, such as "deposit"."""
         return type(op).__name__.lower()
 
-    def in_words(self, op: Any) -> str:
+    def describe(self, op: Any) -> str:
         """Describe an operation for display.
 
         Args:
@@ -146,7 +146,7 @@ class Application(ABC):
     @property
     def op_names(self) -> tuple[str, ...]:
         """All names that `op_name` can return."""
-        return tuple(struct.__name__.lower() for struct in members(self.op_type))
+        return tuple(struct.__name__.lower() for struct in get_union_members(self.op_type))
 
     def outcome(self, result: Any) -> str:
         """Classify a result for metrics.
@@ -161,7 +161,7 @@ class Application(ABC):
 
     # Permissions. The operator has all permissions; `paxosctl user list` shows those of other users.
 
-    def needs(self, op: Any) -> Sequence[str]:
+    def required_permissions(self, op: Any) -> Sequence[str]:
         """Return the permissions needed to execute `op`. They must not depend on the state.
 
         Args:
@@ -171,9 +171,9 @@ class Application(ABC):
             Permissions that are all required. If there are none, any user may execute it. The default is
             `ALL_PERMISSIONS`.
         """
-        return (ALL,)
+        return (ALL_PERMISSIONS,)
 
-    def needs_to_see(self, op: Any) -> Sequence[str]:
+    def result_permissions(self, op: Any) -> Sequence[str]:
         """Return the permissions needed to see the full result of `op`.
 
         Args:
@@ -184,7 +184,7 @@ class Application(ABC):
         """
         return ()
 
-    def censored(self, op: Any, result: Any) -> Any:
+    def redact(self, op: Any, result: Any) -> Any:
         """Remove the parts of a result that require `result_permissions`.
 
         Args:
@@ -196,13 +196,13 @@ class Application(ABC):
         """
         return result
 
-    def needs_to_follow(self, topic: str) -> Sequence[str]:
+    def subscribe_permissions(self, topic: str) -> Sequence[str]:
         """Return the permissions needed to subscribe to `topic`. The default is `ALL_PERMISSIONS`."""
-        return (ALL,)
+        return (ALL_PERMISSIONS,)
 
     # Admission control. Batches are limited by the total cost of their operations.
 
-    def price(self, op: Any) -> int:
+    def cost(self, op: Any) -> int:
         """Estimate the worst-case cost of `op` and its reply, for admission control.
 
         This is called several times per command. It must be fast and depend only on `op`.
@@ -217,33 +217,33 @@ class Application(ABC):
 
     # Quotas. When disk space or a quota runs out, only operations that do not grow the state are accepted.
 
-    def grows(self, op: Any) -> bool:
+    def may_grow_state(self, op: Any) -> bool:
         """Return whether `op` could grow the state, based on `op` alone. Reads and deletes cannot."""
         return True
 
-    def adds(self, op: Any) -> bool:
+    def would_grow_state(self, op: Any) -> bool:
         """Return whether `op` would grow the current state.
 
         This is called only when a quota is exhausted. It may read the tables but must not modify them.
         """
-        return self.grows(op)
+        return self.may_grow_state(op)
 
     def size(self) -> int:
         """Return the accounted size of the state in bytes, for quota enforcement.
 
         It must depend only on the rows. It is called periodically and should take no more than about 0.1 ms.
         """
-        return ROW_BYTES * sum(map(len, self.tables()))
+        return ROW_OVERHEAD_BYTES * sum(map(len, self.tables()))
 
     # Operation batches. A session caches the results of its latest batch.
 
-    series_type: type[Packed] | None = None
+    op_batch_type: type[PackedOps] | None = None
     """The type of `OpBatch.ops`, or None if batches are not supported.
 
     Each compact result must fit in `COMPACT_RESULT_BYTES_MAX`, so that the results of a full batch fit in one reply.
     """
 
-    def apply_series(self, ops: Any, client: int) -> list[Any]:
+    def apply_batch(self, ops: Any, client: int) -> list[Any]:
         """Execute a batch, with the same effect as calling `apply` on each operation in order.
 
         Args:
@@ -253,8 +253,8 @@ class Application(ABC):
         Returns:
             One compact result per operation.
         """
-        apply, brief = self.apply, ops.brief
-        return [brief(apply(op, client)) for op in ops]
+        apply, compact_result = self.apply, ops.compact_result
+        return [compact_result(apply(op, client)) for op in ops]
 
     # Interference. Leaderless engines order two commands only if their footprints conflict.
 
@@ -271,7 +271,7 @@ class Application(ABC):
         """
         return Footprint(everything=True)
 
-    def footprints_of_series(self, ops: Any) -> Sequence[Footprint]:
+    def batch_footprints(self, ops: Any) -> Sequence[Footprint]:
         """Return footprints that cover all operations of a batch. Override this to avoid unpacking it."""
         return [self.footprint(op) for op in ops]
 
@@ -290,7 +290,7 @@ class Application(ABC):
 
     # Time. Applications never read a clock; the proposing node stamps the time into the operation.
 
-    stamps: bool = False
+    uses_timestamps: bool = False
     """Whether operations are passed through `stamp` before they are proposed."""
 
     def stamp(self, op: Any, now_ms: int) -> Any:
@@ -310,7 +310,7 @@ class Application(ABC):
     has_deadlines: bool = False
     """Whether nodes should poll `due_operations`."""
 
-    def due(self, now_ms: int) -> Sequence[Any]:
+    def due_operations(self, now_ms: int) -> Sequence[Any]:
         """Return the operations whose deadline has passed, for the node to propose.
 
         This is called at most every 100 ms and sees only the applied state. An operation may be proposed repeatedly or
@@ -324,15 +324,15 @@ class Application(ABC):
         """
         return ()
 
-    waiting_operations: tuple[str, ...] = ()
+    delayable_operations: tuple[str, ...] = ()
     """Names of the operations whose replies `paxosnode --reply-delay` delays."""
 
     # Metrics. To bound cardinality, never use client-supplied values as labels.
 
-    numbers: tuple[Number, ...] = ()
+    metrics: tuple[MetricSpec, ...] = ()
     """The metrics that the application exports."""
 
-    def measure(self) -> Sequence[float | Mapping[str, int]]:
+    def collect_metrics(self) -> Sequence[float | Mapping[str, int]]:
         """Return the current metric values. This runs on every scrape and must be fast for any state size.
 
         Returns:
@@ -346,11 +346,11 @@ class Application(ABC):
     event_type: Any = None
     """The type of events, or None if subscriptions are not supported."""
 
-    def feeds_of(self, op: Any, result: Any) -> Sequence[str]:
+    def affected_topics(self, op: Any, result: Any) -> Sequence[str]:
         """Return the topics to which `op` appended events when it produced `result`."""
         return ()
 
-    def read_feed(self, topic: str, start: int, limit: int) -> tuple[int, Sequence[Any]]:
+    def read_events(self, topic: str, start: int, limit: int) -> tuple[int, Sequence[Any]]:
         """Read consecutive events from a topic.
 
         Args:
@@ -365,11 +365,11 @@ class Application(ABC):
         return max(start, 0), ()
 
 
-def members(kind: Any) -> tuple[type[Any], ...]:
+def get_union_members(union_type: Any) -> tuple[type[Any], ...]:
     """Return the members of a union type, or a one-element tuple for any other type."""
-    return get_args(kind) or (kind,)
+    return get_args(union_type) or (union_type,)
 
 
-def pricing(application: Application) -> Callable[[Any], int] | None:
+def get_cost_function(application: Application) -> Callable[[Any], int] | None:
     """Return the application's `cost` method, or None if it is not overridden and every cost is 1."""
-    return application.price if type(application).price is not Application.price else None
+    return application.cost if type(application).cost is not Application.cost else None

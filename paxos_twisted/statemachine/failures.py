@@ -8,7 +8,7 @@ import msgspec
 class ApplicationFailed(msgspec.Struct, frozen=True, tag=True):
     """An event reporting that the application raised an exception. The state is unchanged and the node continues."""
 
-    place: str
+    phase: str
     """The activity that failed.
 
     With "apply", every replica rejected the operation. The others are local to this node: "propose", "read",
@@ -18,7 +18,7 @@ class ApplicationFailed(msgspec.Struct, frozen=True, tag=True):
     """The offending command and the traceback."""
 
 
-def failure_text(error: BaseException, about: object) -> str:
+def format_failure(error: BaseException, context: object) -> str:
     """Format an exception and the value being processed for `ApplicationFailed.text`."""
-    raised = "".join(traceback.format_exception(error))
-    return f"{repr(about)[:1000]}\n{raised}"
+    formatted_traceback = "".join(traceback.format_exception(error))
+    return f"{repr(context)[:1000]}\n{formatted_traceback}"

@@ -44,38 +44,38 @@ import msgspec
 
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NO_SLOT, Slot
-from paxos_twisted.protocol.command import Command, Refusal, Series
-from paxos_twisted.statemachine.table import Parts, Rows
-from paxos_twisted.statemachine.users import giving_way, user_of
+from paxos_twisted.protocol.command import Command, OpBatch, Rejection
+from paxos_twisted.statemachine.table import EncodedRows, ShardedTable
+from paxos_twisted.statemachine.users import extract_user_id, select_evictions
 
 Result = TypeVar("Result")
 
 _encode = msgspec.msgpack.Encoder().encode
 
-EXPIRY_STEPS = 8
+BARRIERS_PER_TTL = 8
 """Number of barriers requested per session TTL."""
 
-ANSWERS_ADDED_MAX = 131_072
+RESULTS_PER_BARRIER = 131_072
 """Growth in the number of cached results that triggers a barrier."""
 
-PACKED_AFTER = 100_000
+PACK_AFTER_SLOTS = 100_000
 """Idle slots after which a session is packed, unless 1% of the TTL is less."""
 
 
-ANSWER_BYTES = 32
+UNPACKED_RESULT_BYTES = 32
 """Accounted size of an unpacked result. Batch results count at their encoded size."""
 
 
 class Session(msgspec.Struct, Generic[Result], array_like=True, gc=False):
     """The cached results that one client has not acknowledged yet."""
 
-    since: Slot
+    created: Slot
     """Slot or generation of the first command."""
-    active: Slot
+    last_active: Slot
     """Slot or generation of the latest command."""
-    low: int
+    min_seq: int
     """Lowest unacknowledged sequence number. Retries below it are rejected as stale."""
-    answers: dict[int, tuple[int, Result | int]]
+    results: dict[int, tuple[int, Result | int]]
     """Mapping from sequence number to `(operation checksum, result or index into CACHED_REJECTIONS)`.
 
     All keys are in `range(min_seq, min_seq + Limits.session_window)`.
@@ -85,52 +85,52 @@ class Session(msgspec.Struct, Generic[Result], array_like=True, gc=False):
 class PackedSession(msgspec.Struct, array_like=True, gc=False):
     """An idle session with its results still encoded. It serializes to the same bytes as a `Session`."""
 
-    since: Slot
-    active: Slot
-    low: int
-    answers: msgspec.Raw
+    created: Slot
+    last_active: Slot
+    min_seq: int
+    results: msgspec.Raw
 
 
-FAILED: Final = Refusal("failed")
-FORBIDDEN: Final = Refusal("forbidden")
-KEPT: Final = (FAILED, Refusal("quota"), FORBIDDEN)
+FAILED: Final = Rejection("failed")
+FORBIDDEN: Final = Rejection("forbidden")
+CACHED_REJECTIONS: Final = (FAILED, Rejection("quota"), FORBIDDEN)
 """State-dependent rejections, which are cached like results so that a retry has the same outcome."""
 
 
-class SessionTable(Parts[int, Any]):
+class SessionTable(ShardedTable[int, Any]):
     """Sessions sharded by client ID. The row with key `-1 - i` holds the horizon of shard `i`."""
 
-    __slots__ = ("shards",)
+    __slots__ = ("shard_count",)
 
-    def __init__(self, row_type: Any, shards: int) -> None:
-        super().__init__("sessions", row_type, [{} for _ in range(shards)])
-        self.shards = shards
+    def __init__(self, row_type: Any, shard_count: int) -> None:
+        super().__init__("sessions", row_type, [{} for _ in range(shard_count)])
+        self.shard_count = shard_count
 
-    def place_of(self, key: int) -> int:
+    def shard_index(self, key: int) -> int:
         """Return the index of the shard that contains `key`."""
-        return (key if key >= 0 else -1 - key) % self.shards
+        return (key if key >= 0 else -1 - key) % self.shard_count
 
     def writable(self, index: int) -> dict[int, Any]:
         """Return a shard for modification, first copying it if a snapshot shares it."""
-        if self.is_shown[index]:
-            self.parts[index] = {client: _copy(row) for client, row in self.parts[index].items()}
-            self.is_shown[index] = False
-        return self.parts[index]
+        if self.is_shared[index]:
+            self.shards[index] = {client: _copy_row(row) for client, row in self.shards[index].items()}
+            self.is_shared[index] = False
+        return self.shards[index]
 
-    def like(self) -> Self:
-        return type(self)(self.row_type, self.shards)
+    def make_empty(self) -> Self:
+        return type(self)(self.row_type, self.shard_count)
 
-    def load(self, rows: Rows) -> None:
+    def load(self, rows: EncodedRows) -> None:
         """Add rows from a snapshot, in any order."""
         for key, row in self.decode(rows):
-            self.parts[self.place_of(key)][key] = row
+            self.shards[self.shard_index(key)][key] = row
 
 
-def _copy(row: Any) -> Any:
-    return Session(row.since, row.active, row.low, row.answers.copy()) if type(row) is Session else row
+def _copy_row(row: Any) -> Any:
+    return Session(row.created, row.last_active, row.min_seq, row.results.copy()) if type(row) is Session else row
 
 
-class Sessions:
+class SessionManager:
     """Request deduplication and session eviction.
 
     Call `find` before applying a command and `store` afterward, or use the `claim` fast path.
@@ -146,84 +146,84 @@ class Sessions:
     def __init__(
         self,
         result_type: Any,
-        expiry_slots: int,
+        ttl_slots: int,
         *,
-        in_generations: bool = False,
-        plain: Callable[[Any], Any] | None = None,
+        uses_generations: bool = False,
+        normalize_op: Callable[[Any], Any] | None = None,
         limits: Limits = LIMITS,
     ) -> None:
         self.limits = limits
         self.table = SessionTable(tuple[int, int | Session[result_type]], limits.shards)
-        self._answers: msgspec.msgpack.Decoder[dict[int, Any]] = msgspec.msgpack.Decoder(
+        self._results_decoder: msgspec.msgpack.Decoder[dict[int, Any]] = msgspec.msgpack.Decoder(
             dict[int, tuple[int, result_type | int]]
         )
-        self._packed_after = min(PACKED_AFTER, expiry_slots // 100)
-        self.expiry_slots = expiry_slots
-        self.in_generations = in_generations
+        self._pack_after_slots = min(PACK_AFTER_SLOTS, ttl_slots // 100)
+        self.ttl_slots = ttl_slots
+        self.uses_generations = uses_generations
         """Whether age is measured in generations, so that `end_generation` replaces `expire`."""
-        self._plain = plain
-        self.opened = 0
+        self._normalize_op = normalize_op
+        self.new_session_count = 0
         """Number of new sessions that barriers have not yet made up for by sweeping."""
-        self._answers_added = 0  # Net growth since the last barrier.
-        self.step_slots = max(expiry_slots // EXPIRY_STEPS, 1)
+        self._results_added = 0  # Net growth since the last barrier.
+        self.barrier_interval_slots = max(ttl_slots // BARRIERS_PER_TTL, 1)
         # Recent (slot, generation) pairs. Not replicated.
-        self._steps: deque[tuple[int, int]] = deque(maxlen=EXPIRY_STEPS + 1)
+        self._checkpoints: deque[tuple[int, int]] = deque(maxlen=BARRIERS_PER_TTL + 1)
 
-    def mark_of(self, command: Command[Any] | Series[Any]) -> int:
+    def compute_op_checksum(self, command: Command[Any] | OpBatch[Any]) -> int:
         """Return a checksum that identifies the command's operation."""
-        if type(command) is Series:
+        if type(command) is OpBatch:
             return ~crc32(_encode(command.ops))  # Negative, so it never matches a single operation.
-        return crc32(_encode(command.op if self._plain is None else self._plain(command.op)))
+        return crc32(_encode(command.op if self._normalize_op is None else self._normalize_op(command.op)))
 
-    def find(self, command: Command[Any] | Series[Any]) -> Any:
+    def find(self, command: Command[Any] | OpBatch[Any]) -> Any:
         """Return the cached result or a `Rejection` for `command`, or None if it should be applied."""
         client, seq = command.client, command.seq
         index = client % self.limits.shards
         if command.ack > seq:
-            return Refusal("invalid")
-        session = self._unpacked(index, client)
+            return Rejection("invalid")
+        session = self._get_unpacked(index, client)
         if session is None:
-            if command.birth < self.table.parts[index].get(-1 - index, NO_SLOT):
-                return Refusal("expired")
-            low = command.ack
+            if command.session_start < self.table.shards[index].get(-1 - index, NO_SLOT):
+                return Rejection("expired")
+            min_seq = command.ack
         else:
-            known = session.answers.get(seq)
-            if known is not None:
-                if known[0] != self.mark_of(command):
-                    return Refusal("reused")
-                return KEPT[known[1]] if type(known[1]) is int else known[1]
-            low = session.low
-            if low <= seq < low + self.limits.session_window:
+            cached = session.results.get(seq)
+            if cached is not None:
+                if cached[0] != self.compute_op_checksum(command):
+                    return Rejection("reused")
+                return CACHED_REJECTIONS[cached[1]] if type(cached[1]) is int else cached[1]
+            min_seq = session.min_seq
+            if min_seq <= seq < min_seq + self.limits.session_window:
                 return None
-            if seq < low:
-                return Refusal("stale")
-            low = max(low, command.ack)
-        return Refusal("window") if seq >= low + self.limits.session_window else None
+            if seq < min_seq:
+                return Rejection("stale")
+            min_seq = max(min_seq, command.ack)
+        return Rejection("window") if seq >= min_seq + self.limits.session_window else None
 
-    def store(self, slot: Slot, command: Command[Any] | Series[Any], result: Any) -> None:
+    def store(self, slot: Slot, command: Command[Any] | OpBatch[Any], result: Any) -> None:
         """Cache the result of a command that was applied at `slot` after `find` returned None."""
         client, ack = command.client, command.ack
-        kept = self.mark_of(command), result
+        cached = self.compute_op_checksum(command), result
         index = client % self.limits.shards
         shard = self.table.writable(index)
         session = shard.get(client)
         if session is None:
-            if self.in_generations:
-                self.opened += 1
-            elif self._count(index, shard) >= self.limits.sessions_per_shard:
+            if self.uses_generations:
+                self.new_session_count += 1
+            elif self._count_sessions(index, shard) >= self.limits.sessions_per_shard:
                 # Evict several sessions at once to amortize the cost of selecting them.
-                for silent in self._youngest(
+                for victim in self._select_victims(
                     shard, self.limits.sessions_per_shard - max(self.limits.sessions_per_shard // 16, 1)
                 ):
-                    _evict(shard, index, silent)
-            shard[client] = Session(slot, slot, ack, {command.seq: kept})
+                    _evict(shard, index, victim)
+            shard[client] = Session(slot, slot, ack, {command.seq: cached})
             return
-        session.active = slot
-        before = len(session.answers)
-        if ack > session.low:
-            _forget(session, ack)
-        session.answers[command.seq] = kept
-        self._answers_added += len(session.answers) - before
+        session.last_active = slot
+        previous_count = len(session.results)
+        if ack > session.min_seq:
+            _discard_acknowledged(session, ack)
+        session.results[command.seq] = cached
+        self._results_added += len(session.results) - previous_count
 
     def claim(self, slot: Slot, command: Command[Any]) -> dict[int, tuple[int, Any]] | None:
         """Combine `find` and `store` for the common case of a new command in an active session.
@@ -234,202 +234,213 @@ class Sessions:
         """
         client, seq, ack = command.client, command.seq, command.ack
         table, index = self.table, client % self.limits.shards
-        session = table.parts[index].get(client)
+        session = table.shards[index].get(client)
         if type(session) is not Session:
             return None
-        answers: dict[int, tuple[int, Any]] = session.answers
-        low = session.low
-        if not low <= seq < low + self.limits.session_window or ack > seq or seq in answers:
+        results: dict[int, tuple[int, Any]] = session.results
+        min_seq = session.min_seq
+        if not min_seq <= seq < min_seq + self.limits.session_window or ack > seq or seq in results:
             return None
-        if table.is_shown[index]:
+        if table.is_shared[index]:
             session = table.writable(index)[client]
-            answers = session.answers
-        session.active = slot
-        if ack > low:
-            if ack == low + 1:
-                answers.pop(low, None)
-                session.low = ack
+            results = session.results
+        session.last_active = slot
+        if ack > min_seq:
+            if ack == min_seq + 1:
+                results.pop(min_seq, None)
+                session.min_seq = ack
             else:
-                _forget(session, ack)
-        return answers
+                _discard_acknowledged(session, ack)
+        return results
 
     def expire(self, slot: Slot) -> None:
         """Sweep the next shards to expire, pack and evict sessions. Call this at each multiple of `Limits.shards`."""
-        first = slot // self.limits.shards * self.limits.shards_at_once
-        for visit in range(first, first + self.limits.shards_at_once):
-            self._visit(slot, visit % self.limits.shards)
+        first_shard = slot // self.limits.shards * self.limits.shards_per_sweep
+        for index in range(first_shard, first_shard + self.limits.shards_per_sweep):
+            self._sweep_shard(slot, index % self.limits.shards)
 
-    def _visit(self, slot: Slot, index: int) -> None:
-        oldest = slot - self.expiry_slots
-        shard = self.table.parts[index]
-        silent = sorted(key for key, row in shard.items() if key >= 0 and row.active < oldest)
-        if silent:
+    def _sweep_shard(self, slot: Slot, index: int) -> None:
+        cutoff = slot - self.ttl_slots
+        shard = self.table.shards[index]
+        expired = sorted(key for key, row in shard.items() if key >= 0 and row.last_active < cutoff)
+        if expired:
             shard = self.table.writable(index)
-            for client in silent:
+            for client in expired:
                 _evict(shard, index, client)
-        _pack(shard, slot - self._packed_after)
-        self._lighten(index)
+        _pack_idle(shard, slot - self._pack_after_slots)
+        self._enforce_size_limit(index)
 
     @property
     def generation(self) -> int:
         """The number of barriers applied so far, which is stored in a reserved row."""
-        return self._common(-1 - self.limits.shards)
+        return self._get_reserved_row(-1 - self.limits.shards)
 
     @property
     def is_full(self) -> bool:
         """Whether the state quota is exhausted. The flag is stored in a reserved row."""
-        return bool(self._common(-2 - self.limits.shards))
+        return bool(self._get_reserved_row(-2 - self.limits.shards))
 
-    def end_all(self, slot: Slot) -> None:
+    def expire_all(self, slot: Slot) -> None:
         """Expire every session, so that the state as of `slot` can seed a new cluster."""
-        horizon = slot + 1 if self.in_generations else slot
-        self.table = self.table.like()
-        for index, shard in enumerate(self.table.parts):
+        horizon = slot + 1 if self.uses_generations else slot
+        self.table = self.table.make_empty()
+        for index, shard in enumerate(self.table.shards):
             shard[-1 - index] = horizon
-        if self.in_generations:
-            self.table.writable(self.table.place_of(-1 - self.limits.shards))[-1 - self.limits.shards] = horizon
+        if self.uses_generations:
+            self.table.writable(self.table.shard_index(-1 - self.limits.shards))[-1 - self.limits.shards] = horizon
 
-    def note_full(self, is_full: bool) -> None:
+    def set_full(self, is_full: bool) -> None:
         """Store whether the state quota is exhausted."""
         key = -2 - self.limits.shards
-        shard = self.table.writable(self.table.place_of(key))
+        shard = self.table.writable(self.table.shard_index(key))
         if is_full:
             shard[key] = 1
         else:
             shard.pop(key, None)
 
-    def _common(self, key: int) -> int:
+    def _get_reserved_row(self, key: int) -> int:
         """Return the value of a reserved, table-wide row, or 0 if it is absent."""
-        row: int = self.table.parts[self.table.place_of(key)].get(key, 0)
+        row: int = self.table.shards[self.table.shard_index(key)].get(key, 0)
         return row
 
     @property
-    def wants_barrier(self) -> bool:
+    def needs_barrier(self) -> bool:
         """Whether enough sessions or results have been added to warrant a sweep.
 
         A barrier sweeps twice the number of sessions that triggers it, so that they cannot accumulate.
         """
-        return self.opened >= self.limits.sessions_visited // 2 or self._answers_added >= ANSWERS_ADDED_MAX
+        return (
+            self.new_session_count >= self.limits.sessions_per_barrier // 2
+            or self._results_added >= RESULTS_PER_BARRIER
+        )
 
     @property
-    def oldest(self) -> int:
+    def oldest_generation(self) -> int:
         """The oldest generation to keep. Sessions last active before it have exceeded the TTL."""
-        return self._steps[0][1] if len(self._steps) > EXPIRY_STEPS else 0
+        return self._checkpoints[0][1] if len(self._checkpoints) > BARRIERS_PER_TTL else 0
 
-    def end_generation(self, oldest: int, slot: int) -> None:
+    def end_generation(self, oldest_generation: int, slot: int) -> None:
         """Apply a barrier: advance the generation and sweep the next shards.
 
         Args:
             oldest_generation: Sessions that have been idle since before this generation expire.
             slot: The local slot that precedes the barrier.
         """
-        assert self.in_generations
-        self.opened = max(self.opened - self.limits.sessions_visited // 2, 0)
-        self._answers_added = 0
+        assert self.uses_generations
+        self.new_session_count = max(self.new_session_count - self.limits.sessions_per_barrier // 2, 0)
+        self._results_added = 0
         key = -1 - self.limits.shards
         generation = self.generation + 1
-        self.table.writable(self.table.place_of(key))[key] = generation
-        if not self._steps or slot >= self._steps[-1][0] + self.step_slots:
-            self._steps.append((slot, generation))
+        self.table.writable(self.table.shard_index(key))[key] = generation
+        if not self._checkpoints or slot >= self._checkpoints[-1][0] + self.barrier_interval_slots:
+            self._checkpoints.append((slot, generation))
         key, visited = -3 - self.limits.shards, 0
-        first = self._common(key)
+        first_shard = self._get_reserved_row(key)
         for step in range(self.limits.shards):
-            index = (first + step) % self.limits.shards
-            shard = self.table.parts[index]
+            index = (first_shard + step) % self.limits.shards
+            shard = self.table.shards[index]
             visited += len(shard)
-            going = [client for client, row in shard.items() if client >= 0 and row.active < oldest]
-            if len(shard) - len(going) > self.limits.sessions_per_shard:
-                going = list({*going, *self._youngest(shard, self.limits.sessions_per_shard)})
-            if going:
+            victims = [client for client, row in shard.items() if client >= 0 and row.last_active < oldest_generation]
+            if len(shard) - len(victims) > self.limits.sessions_per_shard:
+                victims = list({*victims, *self._select_victims(shard, self.limits.sessions_per_shard)})
+            if victims:
                 shard = self.table.writable(index)
-                for client in going:
+                for client in victims:
                     _evict(shard, index, client, 1)
-            _pack(shard, generation - 1)
-            self._lighten(index, 1)
-            if visited >= self.limits.sessions_visited:
-                self.table.writable(self.table.place_of(key))[key] = (index + 1) % self.limits.shards
+            _pack_idle(shard, generation - 1)
+            self._enforce_size_limit(index, 1)
+            if visited >= self.limits.sessions_per_barrier:
+                self.table.writable(self.table.shard_index(key))[key] = (index + 1) % self.limits.shards
                 break
 
-    def _lighten(self, index: int, above: int = 0) -> None:
+    def _enforce_size_limit(self, index: int, horizon_offset: int = 0) -> None:
         """Evict sessions until a shard's results fit the size limit, always keeping at least one."""
-        shard = self.table.parts[index]
-        total = sum(_held_bytes(row) for key, row in shard.items() if key >= 0)
+        shard = self.table.shards[index]
+        total = sum(_measure_results(row) for key, row in shard.items() if key >= 0)
         if total <= self.limits.session_bytes:
             return
-        by_silence = sorted((row.active, key) for key, row in shard.items() if key >= 0)
-        held = {client: _held_bytes(shard[client]) for _, client in by_silence}
+        by_activity = sorted((row.last_active, key) for key, row in shard.items() if key >= 0)
+        sizes = {client: _measure_results(shard[client]) for _, client in by_activity}
         shard = self.table.writable(index)
-        for client in islice(giving_way(held, user_of, self.limits.session_bytes), len(held) - 1):
-            _evict(shard, index, client, above)
+        for client in islice(select_evictions(sizes, extract_user_id, self.limits.session_bytes), len(sizes) - 1):
+            _evict(shard, index, client, horizon_offset)
 
-    def _unpacked(self, index: int, client: int) -> Session[Any] | None:
+    def _get_unpacked(self, index: int, client: int) -> Session[Any] | None:
         """Return a session, unpacking it in place. This does not affect snapshots in progress."""
-        shard = self.table.parts[index]
+        shard = self.table.shards[index]
         session = shard.get(client)
         if type(session) is PackedSession:
-            answers = self._answers.decode(session.answers)
-            shard[client] = session = Session(session.since, session.active, session.low, answers)
+            results = self._results_decoder.decode(session.results)
+            shard[client] = session = Session(session.created, session.last_active, session.min_seq, results)
         return session
 
     def __len__(self) -> int:
         """Return the number of live sessions."""
-        return sum(map(self._count, range(self.limits.shards), self.table.parts))
+        return sum(map(self._count_sessions, range(self.limits.shards), self.table.shards))
 
-    def _count(self, index: int, shard: dict[int, Any]) -> int:
+    def _count_sessions(self, index: int, shard: dict[int, Any]) -> int:
         """Count a shard's sessions, excluding its horizon and the generation, quota flag and sweep cursor rows."""
         return len(shard) - (-1 - index in shard) - sum([-1 - self.limits.shards - row in shard for row in range(3)])
 
-    def _youngest(self, shard: dict[int, Any], room: int) -> list[int]:
+    def _select_victims(self, shard: dict[int, Any], capacity: int) -> list[int]:
         """Select the sessions to evict so that `capacity` remain in a shard.
 
         With several users, these are the least recently active sessions of the user who has the most. Otherwise they
         are the least recently active in the newer half. Single-request sessions go first while they make up more than
         half of the candidates.
         """
-        users = Counter([user_of(key) for key in shard if key >= 0])
-        if len(users) > 1:
-            greedy = max(users, key=lambda user: (users[user], user))
-            own = sorted((row.active, key) for key, row in shard.items() if key >= 0 and user_of(key) == greedy)
-            return [key for _, key in own[: max(users.total() - room, 0)]]
-        by_age = sorted((row.since, key) for key, row in shard.items() if key >= 0)
-        young = [
+        counts_by_user = Counter([extract_user_id(key) for key in shard if key >= 0])
+        if len(counts_by_user) > 1:
+            heaviest_user = max(counts_by_user, key=lambda user: (counts_by_user[user], user))
+            user_sessions = sorted(
+                (row.last_active, key)
+                for key, row in shard.items()
+                if key >= 0 and extract_user_id(key) == heaviest_user
+            )
+            return [key for _, key in user_sessions[: max(counts_by_user.total() - capacity, 0)]]
+        by_age = sorted((row.created, key) for key, row in shard.items() if key >= 0)
+        candidates = [
             key
-            for _, key in sorted((shard[key].active, key) for _, key in by_age[self.limits.sessions_per_shard // 2 :])
+            for _, key in sorted(
+                (shard[key].last_active, key) for _, key in by_age[self.limits.sessions_per_shard // 2 :]
+            )
         ]
-        once = [key for key in young if shard[key].since == shard[key].active]
-        first = once[: max(len(once) - len(young) // 2, 0)]
-        return list(dict.fromkeys(first + young))[: max(len(by_age) - room, 0)]
+        single_use = [key for key in candidates if shard[key].created == shard[key].last_active]
+        preferred = single_use[: max(len(single_use) - len(candidates) // 2, 0)]
+        return list(dict.fromkeys(preferred + candidates))[: max(len(by_age) - capacity, 0)]
 
 
-def _forget(session: Session[Any], ack: int) -> None:
+def _discard_acknowledged(session: Session[Any], ack: int) -> None:
     """Discard the results that the client has acknowledged."""
-    answers, low = session.answers, session.low
-    if ack - low <= len(answers):  # Iterate over whichever collection is smaller.
-        for seq in range(low, ack):
-            answers.pop(seq, None)
+    results, min_seq = session.results, session.min_seq
+    if ack - min_seq <= len(results):  # Iterate over whichever collection is smaller.
+        for seq in range(min_seq, ack):
+            results.pop(seq, None)
     else:
-        for seq in [seq for seq in answers if seq < ack]:
-            del answers[seq]
-    session.low = ack
+        for seq in [seq for seq in results if seq < ack]:
+            del results[seq]
+    session.min_seq = ack
 
 
-def _pack(shard: dict[int, Any], before: int) -> None:
+def _pack_idle(shard: dict[int, Any], cutoff: int) -> None:
     """Pack the sessions last active before `cutoff`. This does not affect snapshots in progress."""
     for client, session in shard.items():
-        if type(session) is Session and session.active < before:
+        if type(session) is Session and session.last_active < cutoff:
             shard[client] = PackedSession(
-                session.since, session.active, session.low, msgspec.Raw(_encode(session.answers))
+                session.created, session.last_active, session.min_seq, msgspec.Raw(_encode(session.results))
             )
 
 
-def _held_bytes(session: Session[Any] | PackedSession) -> int:
+def _measure_results(session: Session[Any] | PackedSession) -> int:
     """Return the accounted size of a session's results. Replicas agree because they pack at the same slots."""
     if type(session) is PackedSession:
-        return len(session.answers)
+        return len(session.results)
     assert type(session) is Session
-    return sum([len(kept) if type(kept) is bytes else ANSWER_BYTES for _, kept in session.answers.values()])
+    return sum(
+        [len(cached) if type(cached) is bytes else UNPACKED_RESULT_BYTES for _, cached in session.results.values()]
+    )
 
 
-def _evict(shard: dict[int, Any], index: int, client: int, above: int = 0) -> None:
+def _evict(shard: dict[int, Any], index: int, client: int, horizon_offset: int = 0) -> None:
     session = shard.pop(client)
-    shard[-1 - index] = max(shard.get(-1 - index, NO_SLOT), session.active + above)
+    shard[-1 - index] = max(shard.get(-1 - index, NO_SLOT), session.last_active + horizon_offset)

@@ -25,98 +25,98 @@ from paxos_twisted.common.types import Slot
 from paxos_twisted.consensus.engine import DecidedRun
 from paxos_twisted.storage.directory import sync_directory
 
-GONE: Final = 410
+HTTP_GONE: Final = 410
 """HTTP status returned when a node does not have the requested part of the log."""
 
-NAME: Final = "%Y-%m-%dT%H%M%SZ"
+NAME_FORMAT: Final = "%Y-%m-%dT%H%M%SZ"
 """The `strftime` format of archive file names."""
-BACKUP: Final = ".backup"
-LOG: Final = ".log"
-UNFINISHED: Final = ".unfinished"
+BACKUP_SUFFIX: Final = ".backup"
+LOG_SUFFIX: Final = ".log"
+UNFINISHED_SUFFIX: Final = ".unfinished"
 """Suffix of a backup that is still being written."""
 
-PAGE_BYTES_MAX: Final = 64 * 1024 * 1024
+SEGMENT_RECORD_BYTES_MAX: Final = 64 * 1024 * 1024
 """Upper bound on the size of a valid segment record."""
 
-QUIET_MS: Final = 60_000
+IDLE_WRITE_INTERVAL_MS: Final = 60_000
 """Interval at which an empty segment is written while the cluster is idle."""
 
 
-class PassageError(Exception):
+class SegmentError(Exception):
     """A log segment is malformed or fails its checksum."""
 
 
-class Passage(msgspec.Struct, array_like=True, frozen=True, tag="passage"):
+class LogSegment(msgspec.Struct, array_like=True, frozen=True, tag="passage"):
     """Consecutive runs that were applied after `slot`."""
 
-    log: str
+    log_id: str
     """ID of the log that `slot` refers to. See `paxos_twisted.replica.log_tail`."""
     slot: Slot
     now_ms: int
     """Time at which the node produced the segment, on its monotonic clock."""
     runs: list[tuple[int, DecidedRun]]
     """The runs with their decision times, on the clock of `now_ms`. The first may start at or before `slot`."""
-    is_all: bool
+    is_complete: bool
     """Whether the segment reaches the end of the applied log."""
-    next: tuple[str, Slot] | None = None
+    next_position: tuple[str, Slot] | None = None
     """The `(log ID, slot)` after which to continue if the log changes, as it does after a reconfiguration."""
 
     @property
-    def end(self) -> tuple[str, Slot]:
+    def end_position(self) -> tuple[str, Slot]:
         """The `(log ID, slot)` after which the next segment starts."""
-        last = Slot(self.runs[-1][1].slot + self.runs[-1][1].count - 1) if self.runs else self.slot
-        return self.next or (self.log, last)
+        last_slot = Slot(self.runs[-1][1].slot + self.runs[-1][1].count - 1) if self.runs else self.slot
+        return self.next_position or (self.log_id, last_slot)
 
 
-class Page(msgspec.Struct, array_like=True, frozen=True):
+class SegmentRecord(msgspec.Struct, array_like=True, frozen=True):
     """An encoded segment as stored in an archive file."""
 
-    date_ms: int
+    wall_time_ms: int
     """Time at which it was archived, in Unix milliseconds."""
-    sealed: bytes
+    encoded: bytes
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_passage = msgspec.msgpack.Decoder(Passage)
-_page = msgspec.msgpack.Decoder(Page)
+_segment_decoder = msgspec.msgpack.Decoder(LogSegment)
+_record_decoder = msgspec.msgpack.Decoder(SegmentRecord)
 
 
-def seal_passage(passage: Passage) -> bytes:
+def encode_segment(segment: LogSegment) -> bytes:
     """Encode a segment, prefixed with its CRC-32."""
-    body = _encode(passage)
+    body = _encode(segment)
     return crc32(body).to_bytes(4, "big") + body
 
 
-def open_passage(sealed: bytes) -> Passage:
+def decode_segment(encoded: bytes) -> LogSegment:
     """Verify and decode the output of `encode_segment`.
 
     Raises:
         SegmentError: The data is corrupt or malformed.
     """
-    body = sealed[4:]
-    if crc32(body).to_bytes(4, "big") != sealed[:4]:
-        raise PassageError("a passage of the log is damaged")
+    body = encoded[4:]
+    if crc32(body).to_bytes(4, "big") != encoded[:4]:
+        raise SegmentError("log segment is corrupt: checksum mismatch")
     try:
-        return _passage.decode(body)
+        return _segment_decoder.decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise PassageError(f"this is no passage of a log: {error}") from error
+        raise SegmentError(f"invalid log segment: {error}") from error
 
 
-class Read(msgspec.Struct, frozen=True):
+class ArchivedSegment(msgspec.Struct, frozen=True):
     """A segment read from an archive file."""
 
-    passage: Passage
-    date_ms: int
+    segment: LogSegment
+    wall_time_ms: int
     """Time at which it was archived, in Unix milliseconds."""
-    stop: int
+    end_offset: int
     """File offset just past the segment."""
 
-    def date_of(self, decided_ms: int) -> int:
+    def to_wall_time_ms(self, decided_ms: int) -> int:
         """Convert a time on the node's monotonic clock to Unix milliseconds."""
-        return self.date_ms - (self.passage.now_ms - decided_ms)
+        return self.wall_time_ms - (self.segment.now_ms - decided_ms)
 
 
-def passages(path: Path) -> Iterator[Read]:
+def read_segments(path: Path) -> Iterator[ArchivedSegment]:
     """Yield the segments of a file, stopping at the first that is corrupt or not contiguous.
 
     Raises:
@@ -124,59 +124,59 @@ def passages(path: Path) -> Iterator[Read]:
     """
     end: tuple[str, Slot] | None = None
     with path.open("rb") as file:
-        while len(head := file.read(4)) == 4:
-            data = file.read(min(size := int.from_bytes(head, "big"), PAGE_BYTES_MAX))
+        while len(length_prefix := file.read(4)) == 4:
+            data = file.read(min(size := int.from_bytes(length_prefix, "big"), SEGMENT_RECORD_BYTES_MAX))
             if len(data) != size:
                 return
             try:
-                page = _page.decode(decompress(data))
-                passage = open_passage(page.sealed)
-            except (ZlibError, msgspec.DecodeError, PassageError):
+                record = _record_decoder.decode(decompress(data))
+                segment = decode_segment(record.encoded)
+            except (ZlibError, msgspec.DecodeError, SegmentError):
                 return
-            if end is not None and end != (passage.log, passage.slot):
+            if end is not None and end != (segment.log_id, segment.slot):
                 return
-            end = passage.end
-            yield Read(passage, page.date_ms, file.tell())
+            end = segment.end_position
+            yield ArchivedSegment(segment, record.wall_time_ms, file.tell())
 
 
-def is_damaged(path: Path) -> bool:
+def is_corrupt(path: Path) -> bool:
     """Return whether a file has data that `read_segments` cannot reach, other than a torn final write.
 
     Raises:
         OSError: The file cannot be read.
     """
     size = path.stat().st_size  # Read the size first, since the archiver may still be appending.
-    stop = max((read.stop for read in passages(path)), default=0)
+    end_offset = max((archived.end_offset for archived in read_segments(path)), default=0)
     with path.open("rb") as file:
-        file.seek(stop)
-        head, data = file.read(4), file.read(max(0, min(size - stop - 4, PAGE_BYTES_MAX)))
+        file.seek(end_offset)
+        length_prefix, data = file.read(4), file.read(max(0, min(size - end_offset - 4, SEGMENT_RECORD_BYTES_MAX)))
     if not any(data):
         return False  # Power loss can leave trailing zeros.
-    page = decompressobj()
+    decompressor = decompressobj()
     try:
-        page.decompress(data, PAGE_BYTES_MAX)
+        decompressor.decompress(data, SEGMENT_RECORD_BYTES_MAX)
     except ZlibError:
         return True
-    return page.eof or len(data) >= min(int.from_bytes(head, "big"), PAGE_BYTES_MAX)
+    return decompressor.eof or len(data) >= min(int.from_bytes(length_prefix, "big"), SEGMENT_RECORD_BYTES_MAX)
 
 
-class LogFile:
+class ArchiveLogWriter:
     """Appender for an archive log file. Its methods raise OSError if the disk fails."""
 
-    def __init__(self, path: Path, log: str, slot: Slot) -> None:
+    def __init__(self, path: Path, log_id: str, slot: Slot) -> None:
         self.path = path
-        self.log = log
+        self.log_id = log_id
         """ID of the log from which to fetch the next segment."""
         self.slot = slot
         """The slot after which the next segment starts."""
-        self.begun_ms = 0
+        self.started_ms = 0
         """Archive time of the first segment, or 0 if there is none."""
-        self.seen_ms = 0
+        self.last_received_ms = 0
         """Time at which the latest segment was received."""
-        self._written_ms = 0
-        self._nothing: Page | None = None  # The latest empty segment, if it has not been written.
+        self._last_write_ms = 0
+        self._pending_empty: SegmentRecord | None = None  # The latest empty segment, if it has not been written.
 
-    def add(self, date_ms: int, sealed: bytes) -> bool:
+    def add(self, wall_time_ms: int, encoded: bytes) -> bool:
         """Append the next segment.
 
         Commands are durable when this returns. Empty segments are written only periodically and by `close`.
@@ -191,78 +191,78 @@ class LogFile:
         Raises:
             SegmentError: The segment is corrupt.
         """
-        passage, page = open_passage(sealed), Page(date_ms, sealed)
-        self.seen_ms = date_ms
-        if passage.runs or passage.next or abs(date_ms - self._written_ms) >= QUIET_MS:
-            self._append(page)
-            self.log, self.slot = passage.end
+        segment, record = decode_segment(encoded), SegmentRecord(wall_time_ms, encoded)
+        self.last_received_ms = wall_time_ms
+        if segment.runs or segment.next_position or abs(wall_time_ms - self._last_write_ms) >= IDLE_WRITE_INTERVAL_MS:
+            self._append(record)
+            self.log_id, self.slot = segment.end_position
         else:
-            self._nothing = page
-        return passage.is_all
+            self._pending_empty = record
+        return segment.is_complete
 
     def close(self) -> None:
         """Write the pending empty segment, if there is one."""
-        if self._nothing is not None:
-            self._append(self._nothing)
+        if self._pending_empty is not None:
+            self._append(self._pending_empty)
 
-    def _append(self, page: Page) -> None:
-        self._nothing = None  # Clear this first, so that `close` cannot append an older record after a signal.
-        data = compress(_encode(page), 1)
+    def _append(self, record: SegmentRecord) -> None:
+        self._pending_empty = None  # Clear this first, so that `close` cannot append an older record after a signal.
+        data = compress(_encode(record), 1)
         with open(self.path, "ab", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
             file.write(len(data).to_bytes(4, "big") + data)
             file.flush()
             sync_file(file.fileno())
-        if not self.begun_ms:
-            self.begun_ms = page.date_ms
+        if not self.started_ms:
+            self.started_ms = record.wall_time_ms
             sync_directory(self.path.parent)
-        self._written_ms = page.date_ms
+        self._last_write_ms = record.wall_time_ms
 
 
-def names_in(folder: Path) -> list[str]:
+def list_archive_names(directory: Path) -> list[str]:
     """Return the timestamp names of an archive's files, oldest first. Unrelated files are ignored."""
     names = set()
-    for path in folder.glob("*Z.*"):
+    for path in directory.glob("*Z.*"):
         name = path.name.partition(".")[0]
         with suppress(ValueError):
-            time.strptime(name, NAME)
+            time.strptime(name, NAME_FORMAT)
             names.add(name)
     return sorted(names)
 
 
-def logs_in(folder: Path) -> list[Path]:
+def list_logs(directory: Path) -> list[Path]:
     """Return the log files that have a base backup, oldest first."""
-    logs = [folder / f"{name}{LOG}" for name in names_in(folder)]
-    return [path for path in logs if path.exists() and path.with_suffix(BACKUP).exists()]
+    logs = [directory / f"{name}{LOG_SUFFIX}" for name in list_archive_names(directory)]
+    return [path for path in logs if path.exists() and path.with_suffix(BACKUP_SUFFIX).exists()]
 
 
-def flaws_in(folder: Path, since: str = "") -> Iterator[str]:
+def find_problems(directory: Path, since: str = "") -> Iterator[str]:
     """Yield a message for each missing file or corrupt or empty log, starting at the name `since`.
 
     Raises:
         OSError: A file cannot be read.
     """
-    for name in names_in(folder):
-        backup, log = folder / f"{name}{BACKUP}", folder / f"{name}{LOG}"
-        if name < since or (folder / f"{backup.name}{UNFINISHED}").exists():
+    for name in list_archive_names(directory):
+        backup, log = directory / f"{name}{BACKUP_SUFFIX}", directory / f"{name}{LOG_SUFFIX}"
+        if name < since or (directory / f"{backup.name}{UNFINISHED_SUFFIX}").exists():
             continue
         if backup.exists() != log.exists():
             yield f"{log if backup.exists() else backup} is missing"
-        elif log.exists() and is_damaged(log):
-            yield f"{log} is damaged"
-        elif log.exists() and next(passages(log), None) is None:
+        elif log.exists() and is_corrupt(log):
+            yield f"{log} is corrupt"
+        elif log.exists() and next(read_segments(log), None) is None:
             yield f"{log} is empty"
 
 
-def newest_log(folder: Path) -> LogFile | None:
+def open_latest_log(directory: Path) -> ArchiveLogWriter | None:
     """Open the latest log for appending. Return None if there is none or it does not end cleanly."""
-    for path in logs_in(folder)[-1:]:
-        log, stop = None, 0
-        for read in passages(path):
-            if log is None:
-                log = LogFile(path, read.passage.log, read.passage.slot)
-                log.begun_ms = read.date_ms
-            (log.log, log.slot), stop = read.passage.end, read.stop
-            log.seen_ms = read.date_ms
-        if stop == path.stat().st_size:
-            return log
+    for path in list_logs(directory)[-1:]:
+        writer, end_offset = None, 0
+        for archived in read_segments(path):
+            if writer is None:
+                writer = ArchiveLogWriter(path, archived.segment.log_id, archived.segment.slot)
+                writer.started_ms = archived.wall_time_ms
+            (writer.log_id, writer.slot), end_offset = archived.segment.end_position, archived.end_offset
+            writer.last_received_ms = archived.wall_time_ms
+        if end_offset == path.stat().st_size:
+            return writer
     return None

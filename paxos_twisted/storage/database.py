@@ -7,13 +7,13 @@ from contextlib import closing
 from pathlib import Path
 
 from paxos_twisted.common.portability import SQLITE_DURABILITY_PRAGMAS
-from paxos_twisted.consensus.records import SnapshotTaken
-from paxos_twisted.storage.checksum import About, Last, Seal, unseal_about
-from paxos_twisted.storage.errors import RotError, StorageCorrupt
-from paxos_twisted.storage.recovery import Stored, StoredPiece
+from paxos_twisted.consensus.records import SnapshotCompleteRecord
+from paxos_twisted.storage.checksum import ChecksumCodec, LogEndMarker, StoreHeader, decode_store_header
+from paxos_twisted.storage.errors import ChecksumError, StorageCorruptError
+from paxos_twisted.storage.recovery import StoredChunk, StoredRows
 from paxos_twisted.storage.transaction import Transaction
 
-FULL_ERRORS = frozenset({errno.ENOSPC, errno.EDQUOT})
+DISK_FULL_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 WAL_PAGES = 1000
 """Number of pages in the write-ahead log (WAL) at which a checkpoint is due."""
@@ -37,16 +37,16 @@ row. The marker in the newest row is authoritative; the one in `meta` applies on
 """
 
 INSERT_ROW = "INSERT INTO log VALUES (?, ?, ?)"
-SET_LAST = "UPDATE log SET last = ? WHERE seq = ?"
+SET_END_MARKER = "UPDATE log SET last = ? WHERE seq = ?"
 DELETE_ALL_ROWS = "DELETE FROM log"  # Lets SQLite free the pages without visiting the rows.
 DELETE_ROWS = "DELETE FROM log WHERE seq <= ?"
-INSERT_PIECE = "INSERT OR REPLACE INTO pieces VALUES (?, ?, ?, ?)"
-DELETE_PIECE = "DELETE FROM pieces WHERE slot = ? AND idx = ?"
-READ_PIECE = "SELECT data, crc FROM pieces WHERE slot = ? AND idx = ?"
+INSERT_CHUNK = "INSERT OR REPLACE INTO pieces VALUES (?, ?, ?, ?)"
+DELETE_CHUNK = "DELETE FROM pieces WHERE slot = ? AND idx = ?"
+READ_CHUNK = "SELECT data, crc FROM pieces WHERE slot = ? AND idx = ?"
 SET_META = "INSERT OR REPLACE INTO meta VALUES (?, ?)"
 
 
-def create(path: Path, about: bytes, last: bytes) -> None:
+def create(path: Path, store_header: bytes, end_marker: bytes) -> None:
     """Create a database file. The caller must sync its directory.
 
     Raises:
@@ -60,14 +60,16 @@ def create(path: Path, about: bytes, last: bytes) -> None:
         connection.execute("BEGIN IMMEDIATE")
         for definition in SCHEMA.values():
             connection.execute(definition)
-        connection.execute(SET_META, ("about", about))
-        connection.execute(SET_META, ("last", last))
+        connection.execute(SET_META, ("about", store_header))
+        connection.execute(SET_META, ("last", end_marker))
         connection.execute("COMMIT")
     finally:
         connection.close()
 
 
-def begin_with(path: Path, seal: Seal, taken: SnapshotTaken, pieces: Sequence[bytes], last_seq: int = 0) -> None:
+def write_initial_snapshot(
+    path: Path, codec: ChecksumCodec, snapshot: SnapshotCompleteRecord, chunks: Sequence[bytes], last_seq: int = 0
+) -> None:
     """Durably store a snapshot in a newly created database.
 
     Raises:
@@ -77,16 +79,18 @@ def begin_with(path: Path, seal: Seal, taken: SnapshotTaken, pieces: Sequence[by
     try:
         _enable_durability(connection)
         connection.execute("BEGIN IMMEDIATE")
-        for index, piece in enumerate(pieces):
-            connection.execute(INSERT_PIECE, (taken.slot, index, piece, seal.piece_crc(taken.slot, index, piece)))
-        connection.execute(SET_META, ("snapshot", seal.seal_taken(taken)))
-        connection.execute(SET_META, ("last", seal.seal_last(Last(last_seq, snapshot=taken.slot))))
+        for index, chunk in enumerate(chunks):
+            connection.execute(
+                INSERT_CHUNK, (snapshot.slot, index, chunk, codec.compute_chunk_crc(snapshot.slot, index, chunk))
+            )
+        connection.execute(SET_META, ("snapshot", codec.encode_snapshot(snapshot)))
+        connection.execute(SET_META, ("last", codec.encode_end_marker(LogEndMarker(last_seq, snapshot=snapshot.slot))))
         connection.execute("COMMIT")
     finally:
         connection.close()
 
 
-def note(path: Path, name: str, row: bytes) -> None:
+def write_meta(path: Path, name: str, row: bytes) -> None:
     """Durably set a row of the `meta` table in a database that is not in use.
 
     Raises:
@@ -100,7 +104,7 @@ def note(path: Path, name: str, row: bytes) -> None:
         connection.close()
 
 
-def make_whole(path: Path) -> None:
+def checkpoint_file(path: Path) -> None:
     """Checkpoint a database that is not in use, so that it no longer depends on its WAL.
 
     Closing a connection also checkpoints, but does not report a full disk.
@@ -114,7 +118,7 @@ def make_whole(path: Path) -> None:
         checkpoint(connection)
 
 
-def read_who(path: Path) -> tuple[About, bytes]:
+def read_header_and_metadata(path: Path) -> tuple[StoreHeader, bytes]:
     """Return the store header and the encoded node metadata of a database that is not in use.
 
     Raises:
@@ -126,7 +130,7 @@ def read_who(path: Path) -> tuple[About, bytes]:
         # Avoids a shared-memory file, which a full disk would prevent.
         connection.execute("PRAGMA locking_mode = EXCLUSIVE")
         _enable_durability(connection)  # Closing the connection checkpoints the write-ahead log.
-        return read_about(connection, path.name), _meta(connection, "standing") or b""
+        return read_store_header(connection, path.name), _read_meta(connection, "standing") or b""
     finally:
         connection.close()
 
@@ -146,7 +150,9 @@ def connect(path: Path, factory: type[sqlite3.Connection] = sqlite3.Connection) 
         connection.execute("PRAGMA locking_mode = EXCLUSIVE")
         (mode,) = connection.execute("PRAGMA journal_mode").fetchone()
         if mode != "wal":
-            raise StorageCorrupt([f"{path.name} is in journal mode {mode!r} instead of 'wal': its header has rotted"])
+            raise StorageCorruptError(
+                [f"{path.name} is in journal mode {mode!r} instead of 'wal': its header is corrupt"]
+            )
         _check_structure(connection, path.name)
         _enable_durability(connection)
         # `SqliteStore` checkpoints explicitly, because automatic checkpoints hide a failed fsync.
@@ -163,111 +169,111 @@ def _enable_durability(connection: sqlite3.Connection) -> None:
         connection.execute(pragma)
 
 
-def judged(error: Exception, name: str) -> Exception:
+def translate_error(error: Exception, name: str) -> Exception:
     """Convert SQLite errors that indicate corruption to `StorageCorruptError`, and return others unchanged."""
     code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR) & 0xFF
     if code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR, sqlite3.SQLITE_READONLY):
-        return StorageCorrupt([f"{name} is damaged ({error}): what the node promised or voted is unknown"])
+        return StorageCorruptError([f"{name} is corrupt ({error}): the node's promises and votes are unknown"])
     return error
 
 
 def _check_structure(connection: sqlite3.Connection, name: str) -> None:
     tables = dict(connection.execute("SELECT name, sql FROM sqlite_master WHERE type = 'table'"))
     if tables != SCHEMA:
-        raise StorageCorrupt([f"{name} does not have the tables it should have: it is damaged, or of another version"])
+        raise StorageCorruptError([f"{name} has an unexpected schema: it is corrupt or from another version"])
     # Checksums cover the row contents, but corruption in SQLite's own structures could make later writes destroy intact
     # rows.
     problems = [text for (text,) in connection.execute("PRAGMA quick_check(3)")]
     if problems != ["ok"]:
         text = "; ".join(problems).replace("\n", " ")
-        raise StorageCorrupt([f"{name} is damaged ({text}): what the node promised or voted is unknown"])
+        raise StorageCorruptError([f"{name} is corrupt ({text}): the node's promises and votes are unknown"])
 
 
-def read_about(connection: sqlite3.Connection, name: str) -> About:
+def read_store_header(connection: sqlite3.Connection, name: str) -> StoreHeader:
     """Read the store header.
 
     Raises:
         StorageCorruptError: The header is missing or corrupt.
     """
-    row = _meta(connection, "about")
+    row = _read_meta(connection, "about")
     if row is None:
-        raise StorageCorrupt([f"{name} does not say whose it is any more: the identity of the node is lost"])
+        raise StorageCorruptError([f"the store header of {name} is missing: the node's identity is lost"])
     try:
-        return unseal_about(row)
-    except RotError as error:
-        raise StorageCorrupt([f"the row of {name} that says whose it is {error}"]) from error
+        return decode_store_header(row)
+    except ChecksumError as error:
+        raise StorageCorruptError([f"the store header of {name} {error}"]) from error
 
 
-def read_terms(connection: sqlite3.Connection, seal: Seal) -> dict[str, str] | None:
+def read_settings(connection: sqlite3.Connection, codec: ChecksumCodec) -> dict[str, str] | None:
     """Return the immutable settings that the log was written with, or None if they are missing or corrupt."""
     try:
-        return seal.unseal_terms(_meta(connection, "terms") or b"")
-    except RotError:
+        return codec.decode_settings(_read_meta(connection, "terms") or b"")
+    except ChecksumError:
         return None
 
 
-def read_all(connection: sqlite3.Connection, seal: Seal) -> Stored:
+def read_all(connection: sqlite3.Connection, codec: ChecksumCodec) -> StoredRows:
     """Return all rows, still encoded, for `paxos_twisted.storage.recovery.recover`."""
-    taken = _meta(connection, "snapshot")
-    return Stored(
-        rows=_rows(connection),
-        last=_last(connection),
-        taken=taken,
-        pieces=_pieces(connection, taken, seal),
-        standing=_meta(connection, "standing"),
-        bridge=_meta(connection, "bridge"),
+    snapshot = _read_meta(connection, "snapshot")
+    return StoredRows(
+        rows=_read_rows(connection),
+        end_marker=_read_end_marker(connection),
+        snapshot=snapshot,
+        chunks=_read_chunks(connection, snapshot, codec),
+        metadata=_read_meta(connection, "standing"),
+        transition=_read_meta(connection, "bridge"),
         is_atomic=True,
     )
 
 
-def _last(connection: sqlite3.Connection) -> bytes | None:
-    found = connection.execute("SELECT last FROM log ORDER BY seq DESC LIMIT 1").fetchone()
-    return _meta(connection, "last") if found is None else _blob(found[0])
+def _read_end_marker(connection: sqlite3.Connection) -> bytes | None:
+    row = connection.execute("SELECT last FROM log ORDER BY seq DESC LIMIT 1").fetchone()
+    return _read_meta(connection, "last") if row is None else _coerce_blob(row[0])
 
 
-def _rows(connection: sqlite3.Connection) -> Iterator[tuple[int, bytes]]:
+def _read_rows(connection: sqlite3.Connection) -> Iterator[tuple[int, bytes]]:
     for seq, row in connection.execute("SELECT seq, row FROM log ORDER BY seq"):
-        yield seq, _blob(row) or b""
+        yield seq, _coerce_blob(row) or b""
 
 
-def _pieces(connection: sqlite3.Connection, taken: bytes | None, seal: Seal) -> Iterator[StoredPiece]:
-    if taken is None:
+def _read_chunks(connection: sqlite3.Connection, snapshot: bytes | None, codec: ChecksumCodec) -> Iterator[StoredChunk]:
+    if snapshot is None:
         return
     try:
-        slot = seal.unseal_taken(taken).slot
-    except RotError:
+        slot = codec.decode_snapshot(snapshot).slot
+    except ChecksumError:
         return
     for index, data, crc in connection.execute("SELECT idx, data, crc FROM pieces WHERE slot = ?", (slot,)):
-        yield StoredPiece(slot, index, data if type(data) is bytes else b"", crc)
+        yield StoredChunk(slot, index, data if type(data) is bytes else b"", crc)
 
 
-def _meta(connection: sqlite3.Connection, name: str) -> bytes | None:
-    found = connection.execute("SELECT row FROM meta WHERE name = ?", (name,)).fetchone()
-    return None if found is None else _blob(found[0])
+def _read_meta(connection: sqlite3.Connection, name: str) -> bytes | None:
+    row = connection.execute("SELECT row FROM meta WHERE name = ?", (name,)).fetchone()
+    return None if row is None else _coerce_blob(row[0])
 
 
-def _blob(value: object) -> bytes | None:
+def _coerce_blob(value: object) -> bytes | None:
     """Return a BLOB or NULL column value, substituting empty bytes if corruption has changed its type."""
     return value if value is None or type(value) is bytes else b""
 
 
-def tidy(connection: sqlite3.Connection, last: Last) -> None:
+def delete_obsolete_rows(connection: sqlite3.Connection, end_marker: LogEndMarker) -> None:
     """Delete the log rows outside the retained range and the chunks of incomplete or superseded snapshots."""
     # The last row is kept because it holds the end marker.
-    rows = f"FROM log WHERE seq < {min(last.first, last.seq)} OR seq > {last.seq}"
-    pieces = f"FROM pieces WHERE slot <> {last.snapshot}"
-    for found in (rows, pieces):
+    rows_clause = f"FROM log WHERE seq < {min(end_marker.first_seq, end_marker.seq)} OR seq > {end_marker.seq}"
+    chunks_clause = f"FROM pieces WHERE slot <> {end_marker.snapshot}"
+    for clause in (rows_clause, chunks_clause):
         # Avoid a write in the usual case that there is nothing to delete.
-        if connection.execute(f"SELECT EXISTS (SELECT 1 {found})").fetchone() != (0,):
-            connection.execute(f"DELETE {found}")
+        if connection.execute(f"SELECT EXISTS (SELECT 1 {clause})").fetchone() != (0,):
+            connection.execute(f"DELETE {clause}")
 
 
-def piece_names(connection: sqlite3.Connection) -> list[tuple[int, int]]:
+def list_chunk_keys(connection: sqlite3.Connection) -> list[tuple[int, int]]:
     """Return the `(slot, index)` of every stored chunk."""
     return connection.execute("SELECT slot, idx FROM pieces").fetchall()
 
 
-def grow_wal(connection: sqlite3.Connection, path: Path) -> None:
+def preallocate_wal(connection: sqlite3.Connection, path: Path) -> None:
     """Grow the WAL to its full size.
 
     Later commits then overwrite it in place. This nearly halves the fsync time, because the file length does not
@@ -294,7 +300,7 @@ def checkpoint(connection: sqlite3.Connection) -> int:
     return int(pages)
 
 
-def pages_of(transaction: Transaction) -> int:
+def estimate_wal_pages(transaction: Transaction) -> int:
     """Estimate the number of pages that a transaction adds to the WAL."""
-    deleted = 8 if transaction.delete_rows else 0
-    return 3 + transaction.size // 4000 + len(transaction.pieces) + 2 * len(transaction.delete_pieces) + deleted
+    delete_pages = 8 if transaction.delete_through_seq else 0
+    return 3 + transaction.size // 4000 + len(transaction.chunks) + 2 * len(transaction.delete_chunks) + delete_pages

@@ -7,11 +7,11 @@ class StoreError(Exception):
     """Base class for errors in opening or using a node's storage."""
 
 
-class RotError(StoreError):
+class ChecksumError(StoreError):
     """A row failed verification because it is corrupt or was written for a different location."""
 
 
-class StorageCorrupt(StoreError):
+class StorageCorruptError(StoreError):
     """The node's promises and votes cannot be determined, so it must not start.
 
     Treat this as a lost disk. [Protocol-Aware Recovery, section 3.3]
@@ -22,21 +22,21 @@ class StorageCorrupt(StoreError):
         self.findings = tuple(findings)
 
 
-class StoreMissing(StoreError):
+class StoreMissingError(StoreError):
     """The data directory has no database: it was never initialized, or the disk was lost."""
 
 
-class StoreForeign(StoreError):
+class StoreMismatchError(StoreError):
     """The data directory has a different cluster, node, format version or immutable settings."""
 
 
-class StoreNotEmpty(StoreError):
+class StoreNotEmptyError(StoreError):
     """Initialization was requested for a data directory that is not empty."""
 
 
-class StoreLocked(StoreError):
+class StoreLockedError(StoreError):
     """Another process is using the data directory."""
 
 
-class StoreOverflow(StoreError):
+class StoreOverflowError(StoreError):
     """The write queue would exceed `Limits.writes_queued_bytes` because the caller applied no backpressure."""

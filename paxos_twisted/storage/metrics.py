@@ -20,12 +20,12 @@ class StoreMetrics:
         "commit_seconds",
         "commit_seconds_sum",
         "commits",
+        "corrupt_chunks",
         "errors",
         "free_bytes",
-        "rotten_pieces",
+        "freelist_bytes",
         "rows_written",
         "size_bytes",
-        "spare_bytes",
         "wal_bytes",
     )
 
@@ -43,11 +43,11 @@ class StoreMetrics:
         """Size of the database file, sampled about once per second."""
         self.free_bytes = 0
         """Free space on the file system, sampled about once per second."""
-        self.spare_bytes = 0
+        self.freelist_bytes = 0
         """Size of the unused database pages, which SQLite reuses before growing the file."""
         self.errors = 0
         """Number of failed disk operations, including those due to lack of space."""
-        self.rotten_pieces = 0
+        self.corrupt_chunks = 0
         """Number of snapshot chunks found to be corrupt when a peer requested them."""
 
     def add_commit(self, seconds: float) -> None:

@@ -23,51 +23,51 @@ from threading import Thread
 from time import monotonic, time_ns
 from typing import NamedTuple
 
-from paxos_twisted.common.limits import COMMIT_BYTES_MAX, DISK_FULL_BYTES, DISK_RESERVE_BYTES, LIMITS, PIECE_READS_MAX
+from paxos_twisted.common.limits import CHUNK_READS_MAX, COMMIT_BYTES_MAX, DISK_FULL_BYTES, DISK_RESERVE_BYTES, LIMITS
 from paxos_twisted.common.types import NodeId, Slot
-from paxos_twisted.consensus.records import Record, SnapshotPiece, size_of_values
+from paxos_twisted.consensus.records import Record, SnapshotChunkRecord, payload_size
 from paxos_twisted.storage import database
 from paxos_twisted.storage.directory import (
-    DATABASE,
-    WAL,
-    Lock,
-    free_bytes_at,
-    is_full,
-    place_of,
-    shed_ballast,
-    size_of,
+    DATABASE_FILE,
+    WAL_FILE,
+    DirectoryLock,
+    allocate_ballast,
+    get_file_id,
+    get_file_size,
+    get_free_bytes,
+    is_disk_full_error,
+    release_ballast,
     sync_directory,
-    take_ballast,
 )
-from paxos_twisted.storage.errors import StoreMissing, StoreOverflow
+from paxos_twisted.storage.errors import StoreMissingError, StoreOverflowError
 from paxos_twisted.storage.metrics import StoreMetrics
-from paxos_twisted.storage.recovery import Recovered
-from paxos_twisted.storage.transaction import Planner, Transaction, Write
-from paxos_twisted.storage.verify import check_terms, examine, open_log
+from paxos_twisted.storage.recovery import RecoveryResult
+from paxos_twisted.storage.transaction import Transaction, TransactionPlanner, Write
+from paxos_twisted.storage.verify import check_immutable_settings, open_log, verify_store
 
-RETRY_S = 0.25
+RETRY_INTERVAL_S = 0.25
 """Interval between write attempts on a full disk."""
 
-CALM_S = 0.25
+DELETE_PAUSE_S = 0.25
 """Pause in deletions after an epoch transition, so that they do not delay the first votes."""
 
-SPACE_CHECK_S = 1.0
+SPACE_CHECK_INTERVAL_S = 1.0
 """Minimum interval between free space checks, unless `COMMIT_BYTES_MAX` has been written since the last."""
 
 
-class _Read(NamedTuple):
+class _ChunkRead(NamedTuple):
     slot: Slot
-    piece: int
-    then: Callable[[bytes | None], None]
+    chunk_index: int
+    callback: Callable[[bytes | None], None]
 
 
 @contextmanager
-def _unless_full() -> Iterator[None]:
+def _suppress_disk_full() -> Iterator[None]:
     """Ignore a full disk during work that can be deferred, so that the node can still start."""
     try:
         yield
     except sqlite3.Error as error:
-        if not is_full(error):
+        if not is_disk_full_error(error):
             raise
 
 
@@ -100,63 +100,63 @@ class SqliteStore:
         cluster: str,
         node: NodeId,
         *,
-        terms: Mapping[str, str] | None = None,
+        immutable_settings: Mapping[str, str] | None = None,
         call_from_thread: Callable[..., object],
         on_durable: Callable[[int], object],
         on_full: Callable[[bool], object],
         on_failed: Callable[[BaseException], object],
         reserve_bytes: int = DISK_FULL_BYTES,
-        free_bytes: Callable[[Path], int] = free_bytes_at,
-        connection: type[sqlite3.Connection] = sqlite3.Connection,
-        retry_s: float = RETRY_S,
-        space_check_s: float = SPACE_CHECK_S,
+        free_bytes: Callable[[Path], int] = get_free_bytes,
+        connection_factory: type[sqlite3.Connection] = sqlite3.Connection,
+        retry_s: float = RETRY_INTERVAL_S,
+        space_check_s: float = SPACE_CHECK_INTERVAL_S,
     ) -> None:
         self.path = path
         self.metrics = StoreMetrics()
         self.durable_seq = 0
         """Sequence number of the last durable record. It never decreases."""
-        self.place = ""
+        self.file_id = ""
         """The database's file ID (see `get_file_id`), available once the store is open."""
         self.is_full = False
         self.is_failed = False
         self._cluster = cluster
         self._node = node
-        self._terms = terms
-        self._call = call_from_thread
+        self._immutable_settings = immutable_settings
+        self._call_from_thread = call_from_thread
         self._on_durable = on_durable
         self._on_full = on_full
         self._on_failed = on_failed
         self._reserve_bytes = reserve_bytes
         self._free_bytes = free_bytes
-        self._factory = connection
+        self._connection_factory = connection_factory
         self._retry_s = retry_s
         self._space_check_s = space_check_s
         self._submitted: list[Write] = []
-        self._queue: SimpleQueue[Write | _Read | None] = SimpleQueue()
-        self._recovered: Future[Recovered] = Future()
+        self._queue: SimpleQueue[Write | _ChunkRead | None] = SimpleQueue()
+        self._recovered: Future[RecoveryResult] = Future()
         self._thread = Thread(target=self._run, name=f"store-{node}", daemon=True)
         self._is_closed = False
-        self._ended: Future[None] = Future()
+        self._finished: Future[None] = Future()
         # Each counter has a single writer, so no lock is needed.
         self._bytes_in = self._writes_in = self._reads_in = 0  # Written by the caller's thread.
         self._bytes_out = self._writes_out = self._reads_out = 0  # Written by the writer thread.
         # The remaining attributes are used only by the writer thread.
-        self._gathered: deque[Write] = deque()
+        self._pending_writes: deque[Write] = deque()
         self._is_closing = False
-        self._space_checked = float("-inf")
-        self._bytes_checked = 0
-        self._calm_until = float("-inf")
-        self._commit_s = 0.0
+        self._last_space_check = float("-inf")
+        self._bytes_at_last_check = 0
+        self._deletes_paused_until = float("-inf")
+        self._last_commit_s = 0.0
         self._wal_pages = 0  # Estimated.
         # Stagger the nodes' checkpoints, so that a majority is not stalled at the same time.
         self._wal_limit = database.WAL_PAGES * (1 + node % 3) / 3
-        self._lock: Lock
+        self._lock: DirectoryLock
         self._connection: sqlite3.Connection
-        self._planner: Planner
+        self._planner: TransactionPlanner
 
     # Methods for the caller's thread
 
-    def start(self) -> "Future[Recovered]":
+    def start(self) -> "Future[RecoveryResult]":
         """Start the writer thread without waiting for recovery.
 
         Returns:
@@ -165,7 +165,7 @@ class SqliteStore:
         self._thread.start()
         return self._recovered
 
-    def open(self) -> Recovered:
+    def open(self) -> RecoveryResult:
         """Start the writer thread and wait for recovery.
 
         Returns:
@@ -182,9 +182,9 @@ class SqliteStore:
         return self.start().result()
 
     @property
-    def room_bytes(self) -> int:
+    def free_bytes(self) -> int:
         """The most recently measured free space, including unused pages in the database."""
-        return self.metrics.free_bytes + self.metrics.spare_bytes
+        return self.metrics.free_bytes + self.metrics.freelist_bytes
 
     @property
     def queued_bytes(self) -> int:
@@ -210,14 +210,16 @@ class SqliteStore:
             return
         size = 64 * len(records)
         for record in records:
-            size += len(record.data) if type(record) is SnapshotPiece else size_of_values(record)
+            size += len(record.data) if type(record) is SnapshotChunkRecord else payload_size(record)
         if self._bytes_in + size - self._bytes_out > LIMITS.writes_queued_bytes:
-            raise StoreOverflow(f"{self.queued_bytes} bytes wait for the disk already, and {size} more were submitted")
+            raise StoreOverflowError(
+                f"write queue overflow: {self.queued_bytes} bytes are queued and {size} more were submitted"
+            )
         self._bytes_in += size
         self._writes_in += 1
         self._submitted.append(Write(write_no, records, size))
 
-    def hand_over(self) -> None:
+    def flush(self) -> None:
         """Pass the submitted writes to the writer thread.
 
         The woken thread competes for the GIL, so it is best to call this just before the caller goes idle.
@@ -226,7 +228,7 @@ class SqliteStore:
             self._queue.put(write)
         self._submitted.clear()
 
-    def read_piece(self, slot: Slot, index: int, then: Callable[[bytes | None], None]) -> None:
+    def read_chunk(self, slot: Slot, index: int, callback: Callable[[bytes | None], None]) -> None:
         """Read a chunk of the durable snapshot on the writer thread.
 
         Args:
@@ -235,13 +237,13 @@ class SqliteStore:
             callback: Receives the chunk. It receives None if the snapshot has been replaced, the chunk is corrupt, the
                 store has stopped or `CHUNK_READS_MAX` reads are already queued.
         """
-        if self.is_failed or self._is_closed or self._reads_in - self._reads_out >= PIECE_READS_MAX:
-            self._call(then, None)
+        if self.is_failed or self._is_closed or self._reads_in - self._reads_out >= CHUNK_READS_MAX:
+            self._call_from_thread(callback, None)
             return
         self._reads_in += 1
-        self._queue.put(_Read(slot, index, then))
+        self._queue.put(_ChunkRead(slot, index, callback))
 
-    def close(self, then: Callable[[], object] | None = None) -> None:
+    def close(self, callback: Callable[[], object] | None = None) -> None:
         """Commit the submitted writes and close the database. Call this only once.
 
         If the disk is full, the remaining writes are dropped, which is safe because they were never reported as
@@ -250,12 +252,12 @@ class SqliteStore:
         Args:
             callback: Called once the writer thread has finished, even after a failure.
         """
-        self.hand_over()
+        self.flush()
         self._is_closed = True
-        if then is not None:
-            self._ended.add_done_callback(lambda _: self._call(then))
+        if callback is not None:
+            self._finished.add_done_callback(lambda _: self._call_from_thread(callback))
         if self._thread.ident is None:
-            self._ended.set_result(None)  # The thread was never started.
+            self._finished.set_result(None)  # The thread was never started.
         else:
             self._queue.put(None)
 
@@ -274,148 +276,154 @@ class SqliteStore:
         else:
             self._recovered.set_result(recovered)
             try:
-                self._write_all()
+                self._run_write_loop()
             except BaseException as error:
                 # The state of the disk is now unknown. Never retry: after a failed fsync, a second one can succeed
                 # although the data is lost. The connection is deliberately left open until the process exits, because
                 # closing it would write again. [rule 50]
                 self.metrics.errors += 1
                 self.is_failed = True
-                self._call(self._on_failed, error)
-        self._ended.set_result(None)
+                self._call_from_thread(self._on_failed, error)
+        self._finished.set_result(None)
 
-    def _recover(self) -> Recovered:
+    def _recover(self) -> RecoveryResult:
         path = self.path
         if not path.is_dir():
-            raise StoreMissing(f"the data directory {path} does not exist")
-        self._lock = Lock(path)
-        with ExitStack() as given_up:
-            given_up.callback(self._lock.release)
-            self._connection = open_log(path, self._factory)
-            given_up.callback(self._connection.close)
-            seal, recovered, terms = found = examine(path, self._connection, self._cluster, self._node)
-            if self._terms is not None:
-                check_terms(path, found, self._terms)
-            if terms is None and self._terms is not None:
-                with _unless_full():
-                    self._connection.execute(database.SET_META, ("terms", seal.seal_terms(self._terms)))
-            with _unless_full():
-                database.tidy(self._connection, recovered.last)
-            self._measure()
-            has_room = self.metrics.free_bytes > DISK_RESERVE_BYTES + 3 * database.WAL_PAGES * database.PAGE_BYTES
-            is_awaited = recovered.standing.epoch > 0 and not recovered.last.count
-            if has_room and not is_awaited:
-                database.grow_wal(self._connection, path / WAL)
-            self._planner = Planner(seal, recovered, database.piece_names(self._connection))
-            self.place = place_of(path / DATABASE)
+            raise StoreMissingError(f"the data directory {path} does not exist")
+        self._lock = DirectoryLock(path)
+        with ExitStack() as cleanup:
+            cleanup.callback(self._lock.release)
+            self._connection = open_log(path, self._connection_factory)
+            cleanup.callback(self._connection.close)
+            codec, recovered, stored_settings = verified = verify_store(
+                path, self._connection, self._cluster, self._node
+            )
+            if self._immutable_settings is not None:
+                check_immutable_settings(path, verified, self._immutable_settings)
+            if stored_settings is None and self._immutable_settings is not None:
+                with _suppress_disk_full():
+                    self._connection.execute(
+                        database.SET_META, ("terms", codec.encode_settings(self._immutable_settings))
+                    )
+            with _suppress_disk_full():
+                database.delete_obsolete_rows(self._connection, recovered.end_marker)
+            self._sample_disk_usage()
+            has_space = self.metrics.free_bytes > DISK_RESERVE_BYTES + 3 * database.WAL_PAGES * database.PAGE_BYTES
+            is_epoch_start = recovered.metadata.epoch > 0 and not recovered.end_marker.count
+            if has_space and not is_epoch_start:
+                database.preallocate_wal(self._connection, path / WAL_FILE)
+            self._planner = TransactionPlanner(codec, recovered, database.list_chunk_keys(self._connection))
+            self.file_id = get_file_id(path / DATABASE_FILE)
             self.durable_seq = recovered.last_seq
             sync_directory(path)
-            given_up.pop_all()
+            cleanup.pop_all()
         return recovered
 
-    def _write_all(self) -> None:
-        is_open = self._until_done(lambda: None)  # Report a disk that is already full at startup.
+    def _run_write_loop(self) -> None:
+        is_open = self._retry_while_full(lambda: None)  # Report a disk that is already full at startup.
         while is_open:
-            while not (self._gathered or self._is_closing or self._may_tidy()):
+            while not (self._pending_writes or self._is_closing or self._can_delete_now()):
                 try:
-                    self._take(self._queue.get(timeout=max(self._space_check_s, self._retry_s)))
+                    self._handle_queue_item(self._queue.get(timeout=max(self._space_check_s, self._retry_s)))
                 except Empty:  # Low space may have stopped all writes, so poll to notice that it has been freed.
-                    self._has_space(may_take=True)
+                    self._has_space(replenish_ballast=True)
             for _ in range(self._queue.qsize()):
-                self._take(self._queue.get())
-            if self._is_closing and not self._gathered:
+                self._handle_queue_item(self._queue.get())
+            if self._is_closing and not self._pending_writes:
                 break
             is_open = self._commit()  # False if the store was closed while the disk was full.
         self._connection.close()  # Closing the last connection checkpoints the WAL.
         self._lock.release()
 
-    def _may_tidy(self) -> bool:
-        return self._planner.has_leftovers and self._queue.empty() and monotonic() >= self._calm_until
+    def _can_delete_now(self) -> bool:
+        return self._planner.has_pending_deletes and self._queue.empty() and monotonic() >= self._deletes_paused_until
 
-    def _take(self, item: Write | _Read | None) -> None:
+    def _handle_queue_item(self, item: Write | _ChunkRead | None) -> None:
         if item is None:
             self._is_closing = True
         elif type(item) is Write:
-            self._gathered.append(item)
+            self._pending_writes.append(item)
         else:
-            assert type(item) is _Read
+            assert type(item) is _ChunkRead
             self._reads_out += 1
-            self._call(item.then, self._read(item.slot, item.piece))
+            self._call_from_thread(item.callback, self._load_chunk(item.slot, item.chunk_index))
 
-    def _read(self, slot: Slot, index: int) -> bytes | None:
-        if slot != self._planner.snapshot:
+    def _load_chunk(self, slot: Slot, index: int) -> bytes | None:
+        if slot != self._planner.snapshot_slot:
             return None
-        found = self._connection.execute(database.READ_PIECE, (slot, index)).fetchone()
-        if found is None:
+        row = self._connection.execute(database.READ_CHUNK, (slot, index)).fetchone()
+        if row is None:
             return None
-        data: bytes = found[0]
-        if type(data) is not bytes or self._planner.seal.piece_crc(slot, index, data) != found[1]:
-            self.metrics.rotten_pieces += 1
+        data: bytes = row[0]
+        if type(data) is not bytes or self._planner.codec.compute_chunk_crc(slot, index, data) != row[1]:
+            self.metrics.corrupt_chunks += 1
             return None
         return data
 
     def _commit(self) -> bool:
         """Commit pending writes up to `COMMIT_BYTES_MAX`. Return False if the store closed on a full disk."""
-        gathered = self._gathered
+        pending_writes = self._pending_writes
         writes, size = [], 0
-        while gathered and (not size or size + gathered[0].size <= COMMIT_BYTES_MAX):
-            writes.append(gathered.popleft())
+        while pending_writes and (not size or size + pending_writes[0].size <= COMMIT_BYTES_MAX):
+            writes.append(pending_writes.popleft())
             size += writes[-1].size
-        transaction = self._planner.plan(writes, time_ns() // 1_000_000, may_delete=monotonic() >= self._calm_until)
-        if not self._until_done(lambda: self._write(transaction)):
+        transaction = self._planner.plan(
+            writes, time_ns() // 1_000_000, may_delete=monotonic() >= self._deletes_paused_until
+        )
+        if not self._retry_while_full(lambda: self._write(transaction)):
             return False
         self.durable_seq = transaction.seq
-        if transaction.bridge:
-            self._calm_until = monotonic() + CALM_S
+        if transaction.transition:
+            self._deletes_paused_until = monotonic() + DELETE_PAUSE_S
         self._bytes_out += size
         self._writes_out += len(writes)
         if transaction.write_no:
-            self._call(self._on_durable, transaction.write_no)
-        self._count(transaction)  # Done last, to keep it off the latency path.
-        return self._wal_pages < self._wal_limit or self._until_done(self._checkpoint)
+            self._call_from_thread(self._on_durable, transaction.write_no)
+        self._record_commit(transaction)  # Done last, to keep it off the latency path.
+        return self._wal_pages < self._wal_limit or self._retry_while_full(self._checkpoint)
 
     def _write(self, transaction: Transaction) -> None:
         started = monotonic()
-        if transaction.is_one_row:
+        if transaction.is_single_append:
             # Use autocommit, because each extra statement releases the GIL and must wait to reacquire it.
-            self._connection.execute(database.INSERT_ROW, (*transaction.rows[0], transaction.last))
+            self._connection.execute(database.INSERT_ROW, (*transaction.rows[0], transaction.end_marker))
         else:
-            self._write_in_steps(transaction)
-        self._commit_s = monotonic() - started
+            self._write_multi_statement(transaction)
+        self._last_commit_s = monotonic() - started
 
-    def _count(self, transaction: Transaction) -> None:
-        self._wal_pages += database.pages_of(transaction)
+    def _record_commit(self, transaction: Transaction) -> None:
+        self._wal_pages += database.estimate_wal_pages(transaction)
         metrics = self.metrics
-        metrics.add_commit(self._commit_s)
+        metrics.add_commit(self._last_commit_s)
         metrics.rows_written += len(transaction.rows)
         metrics.bytes_written += transaction.size
 
-    def _write_in_steps(self, transaction: Transaction) -> None:
-        connection, last, seq = self._connection, transaction.last, transaction.seq
+    def _write_multi_statement(self, transaction: Transaction) -> None:
+        connection, end_marker, seq = self._connection, transaction.end_marker, transaction.seq
         execute = connection.execute
         execute("BEGIN IMMEDIATE")
         if transaction.rows:
-            rows = [(number, row, last if number == seq else None) for number, row in transaction.rows]
+            rows = [(row_seq, row, end_marker if row_seq == seq else None) for row_seq, row in transaction.rows]
             connection.executemany(database.INSERT_ROW, rows)
-        if transaction.pieces:
-            connection.executemany(database.INSERT_PIECE, transaction.pieces)
-        if transaction.taken is not None:
-            execute(database.SET_META, ("snapshot", transaction.taken))
-        if transaction.standing is not None:
-            execute(database.SET_META, ("standing", transaction.standing))
-        if transaction.bridge is not None:
-            execute(database.SET_META, ("bridge", transaction.bridge))
-        if transaction.about is not None:
-            execute(database.SET_META, ("about", transaction.about))
-        if transaction.delete_rows == seq > 0:
+        if transaction.chunks:
+            connection.executemany(database.INSERT_CHUNK, transaction.chunks)
+        if transaction.snapshot is not None:
+            execute(database.SET_META, ("snapshot", transaction.snapshot))
+        if transaction.metadata is not None:
+            execute(database.SET_META, ("standing", transaction.metadata))
+        if transaction.transition is not None:
+            execute(database.SET_META, ("bridge", transaction.transition))
+        if transaction.store_header is not None:
+            execute(database.SET_META, ("about", transaction.store_header))
+        if transaction.delete_through_seq == seq > 0:
             execute(database.DELETE_ALL_ROWS)
-        elif transaction.delete_rows:
-            execute(database.DELETE_ROWS, (transaction.delete_rows,))
-        if transaction.delete_pieces:
-            connection.executemany(database.DELETE_PIECE, transaction.delete_pieces)
-        is_told = transaction.rows and transaction.delete_rows < seq
-        if not is_told and not execute(database.SET_LAST, (last, seq)).rowcount:
-            execute(database.SET_META, ("last", last))  # The log has no rows.
+        elif transaction.delete_through_seq:
+            execute(database.DELETE_ROWS, (transaction.delete_through_seq,))
+        if transaction.delete_chunks:
+            connection.executemany(database.DELETE_CHUNK, transaction.delete_chunks)
+        is_marker_written = transaction.rows and transaction.delete_through_seq < seq
+        if not is_marker_written and not execute(database.SET_END_MARKER, (end_marker, seq)).rowcount:
+            execute(database.SET_META, ("last", end_marker))  # The log has no rows.
         execute("COMMIT")
 
     def _checkpoint(self) -> None:
@@ -427,61 +435,61 @@ class SqliteStore:
 
     # Disk-full handling
 
-    def _until_done(self, operation: Callable[[], None]) -> bool:
+    def _retry_while_full(self, operation: Callable[[], None]) -> bool:
         """Run a disk operation, retrying while the disk is full. Return False if the store closes first."""
-        is_first = True
+        is_first_attempt = True
         while True:
-            if self._has_space(may_take=is_first):
+            if self._has_space(replenish_ballast=is_first_attempt):
                 # A disk quota does not show in free space, and would otherwise cause endless ballast churn.
-                is_first = False
+                is_first_attempt = False
                 try:
                     operation()
                 except (sqlite3.Error, OSError) as error:
-                    if not is_full(error):
+                    if not is_disk_full_error(error):
                         raise
                     self.metrics.errors += 1
-                    self._space_checked = float("-inf")
+                    self._last_space_check = float("-inf")
                     if self._connection.in_transaction:
                         self._connection.rollback()
-                    if shed_ballast(self.path):
+                    if release_ballast(self.path):
                         continue
                 else:
                     if self.is_full:
-                        self._say_full(False)
+                        self._set_full(False)
                     return True
             if not self.is_full:
-                self._say_full(True)
+                self._set_full(True)
             if self._is_closing:
                 return False
-            self._pause()
+            self._wait_before_retry()
 
-    def _has_space(self, *, may_take: bool) -> bool:
+    def _has_space(self, *, replenish_ballast: bool) -> bool:
         """Return whether there is space to attempt a write, optionally replenishing the ballast."""
         now, metrics = monotonic(), self.metrics
-        is_recent = now - self._space_checked < self._space_check_s
-        if not self.is_full and is_recent and metrics.bytes_written - self._bytes_checked < COMMIT_BYTES_MAX:
+        is_recent = now - self._last_space_check < self._space_check_s
+        if not self.is_full and is_recent and metrics.bytes_written - self._bytes_at_last_check < COMMIT_BYTES_MAX:
             return True
-        self._space_checked, self._bytes_checked = now, metrics.bytes_written
-        self._measure()
-        if may_take and metrics.free_bytes >= DISK_RESERVE_BYTES:
-            take_ballast(self.path)
-        return self.room_bytes >= self._reserve_bytes
+        self._last_space_check, self._bytes_at_last_check = now, metrics.bytes_written
+        self._sample_disk_usage()
+        if replenish_ballast and metrics.free_bytes >= DISK_RESERVE_BYTES:
+            allocate_ballast(self.path)
+        return self.free_bytes >= self._reserve_bytes
 
-    def _measure(self) -> None:
+    def _sample_disk_usage(self) -> None:
         """Sample the file sizes and the free space."""
         self.metrics.free_bytes = self._free_bytes(self.path)
         (pages,) = self._connection.execute("PRAGMA freelist_count").fetchone()
-        self.metrics.spare_bytes = pages * database.PAGE_BYTES
-        self.metrics.size_bytes = size_of(self.path / DATABASE)
-        self.metrics.wal_bytes = size_of(self.path / WAL)
+        self.metrics.freelist_bytes = pages * database.PAGE_BYTES
+        self.metrics.size_bytes = get_file_size(self.path / DATABASE_FILE)
+        self.metrics.wal_bytes = get_file_size(self.path / WAL_FILE)
 
-    def _say_full(self, is_full: bool) -> None:
+    def _set_full(self, is_full: bool) -> None:
         self.is_full = is_full
-        self._call(self._on_full, is_full)
+        self._call_from_thread(self._on_full, is_full)
 
-    def _pause(self) -> None:
+    def _wait_before_retry(self) -> None:
         """Wait for the retry interval while continuing to serve chunk reads."""
-        until = monotonic() + self._retry_s
+        deadline = monotonic() + self._retry_s
         with suppress(Empty):
-            while not self._is_closing and (left := until - monotonic()) > 0:
-                self._take(self._queue.get(timeout=left))
+            while not self._is_closing and (remaining_s := deadline - monotonic()) > 0:
+                self._handle_queue_item(self._queue.get(timeout=remaining_s))

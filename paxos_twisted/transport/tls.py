@@ -28,32 +28,32 @@ from twisted.internet.protocol import ClientFactory, Factory, Protocol, connecti
 from twisted.python.failure import Failure
 from zope.interface import directlyProvides, providedBy  # type: ignore[import-untyped]
 
-from paxos_twisted.common.principal import NODE, Stranger, Who
-from paxos_twisted.security.identity import GUEST, Certificate, Identity, Papers, why_not
+from paxos_twisted.common.principal import NODE, AuthenticationError, Principal
+from paxos_twisted.security.identity import ANONYMOUS, Certificate, Credentials, Identity, describe_tls_error
 from paxos_twisted.transport.handshake_limiter import HandshakeRateLimiter
 from paxos_twisted.transport.interfaces import Clock
 
-HELLO: Final = b"\x16"
+HANDSHAKE_RECORD_TYPE: Final = b"\x16"
 """First byte of every TLS connection. Frames start with 0 and HTTP requests with a letter."""
 
-RECORD_BYTES: Final = 16_384
+RECORD_BYTES_MAX: Final = 16_384
 """Maximum plaintext size of a TLS record."""
 
-HEAD_BYTES: Final = 5
+RECORD_HEADER_BYTES: Final = 5
 """Size of a record header: the content type, the version and a two-byte length."""
 
-KINDS: Final = range(20, 24)
+RECORD_TYPES: Final = range(20, 24)
 
-EMPTY_BYTES_MAX: Final = 32 * 1024
+OVERHEAD_BYTES_MAX: Final = 32 * 1024
 """Allowance for records without application data, in addition to 0.1% of the data received.
 
 The limit stops a peer from wasting CPU with key updates, or memory with input after its close_notify.
 """
 
-EMPTY_RECORD_BYTES: Final = 1024
+EMPTY_RECORD_COST_BYTES: Final = 1024
 """Minimum overhead charged for a record without application data."""
 
-STRANGER_RECORD_BYTES: Final = 128
+UNAUTHENTICATED_RECORD_COST_BYTES: Final = 128
 """Overhead charged per data record before a client without a certificate authenticates, to deter tiny records."""
 
 SMALL_RECORD_BYTES: Final = 1024
@@ -63,10 +63,10 @@ SMALL_RECORDS_MAX: Final = 64
 A single read can contain 3000 one-byte records.
 """
 
-SMALL_RECORDS_S: Final = 0.002
+THROTTLE_INTERVAL_S: Final = 0.002
 """Time between resumptions of throttled connections, which are served one at a time."""
 
-HANDSHAKES_AT_ONCE: Final = 4
+HANDSHAKE_STEPS_PER_TURN: Final = 4
 """Maximum number of handshake steps per reactor turn. Each takes up to 1 ms and precedes authentication."""
 
 
@@ -74,7 +74,7 @@ class TlsError(Exception):
     """The TLS handshake, certificate verification or record processing failed."""
 
 
-class Handshakes:
+class TlsScheduler:
     """Scheduler that spreads server-side TLS work over reactor turns, so that it cannot starve other traffic.
 
     Handshakes share one queue. Connections that send many small records share a second, slower one.
@@ -83,46 +83,46 @@ class Handshakes:
     def __init__(self, clock: Clock) -> None:
         self.limiter = HandshakeRateLimiter(clock)
         self.clock = clock
-        self._waiting: deque[Encrypted] = deque()
-        self._left = HANDSHAKES_AT_ONCE
-        self._slow: dict[Encrypted, None] = {}  # An ordered set. A timer runs while it is non-empty.
+        self._pending: deque[TlsProtocol] = deque()
+        self._steps_left = HANDSHAKE_STEPS_PER_TURN
+        self._throttled: dict[TlsProtocol, None] = {}  # An ordered set. A timer runs while it is non-empty.
 
-    def add(self, connection: "Encrypted") -> None:
+    def schedule_handshake(self, connection: "TlsProtocol") -> None:
         """Run a connection's next handshake step now, or pause reading until a later turn has capacity."""
-        self._waiting.append(connection)
-        if self._left:
-            self._next()
+        self._pending.append(connection)
+        if self._steps_left:
+            self._run_next_step()
         else:
             connection.transport.pauseProducing()
 
-    def slow_down(self, connection: "Encrypted") -> None:
+    def throttle(self, connection: "TlsProtocol") -> None:
         """Pause a connection that has sent too many small records, and queue it for resumption."""
-        if not self._slow:
-            self.clock.callLater(SMALL_RECORDS_S, self._next_slow)
-        self._slow[connection] = None
+        if not self._throttled:
+            self.clock.callLater(THROTTLE_INTERVAL_S, self._resume_next_throttled)
+        self._throttled[connection] = None
         connection.transport.pauseProducing()
 
-    def _next_slow(self) -> None:
-        connection = next(iter(self._slow))
-        del self._slow[connection]
-        if self._slow:
-            self.clock.callLater(SMALL_RECORDS_S, self._next_slow)
-        connection.take_more()
+    def _resume_next_throttled(self) -> None:
+        connection = next(iter(self._throttled))
+        del self._throttled[connection]
+        if self._throttled:
+            self.clock.callLater(THROTTLE_INTERVAL_S, self._resume_next_throttled)
+        connection.resume_after_throttle()
 
-    def _next(self) -> None:
-        if self._left == HANDSHAKES_AT_ONCE:
+    def _run_next_step(self) -> None:
+        if self._steps_left == HANDSHAKE_STEPS_PER_TURN:
             self.clock.callLater(0, self._begin_turn)
-        self._left -= 1
-        self._waiting.popleft().go_on()
+        self._steps_left -= 1
+        self._pending.popleft().process_records()
 
     def _begin_turn(self) -> None:
-        self._left = HANDSHAKES_AT_ONCE
-        while self._waiting and self._left:
-            self._waiting[0].transport.resumeProducing()
-            self._next()
+        self._steps_left = HANDSHAKE_STEPS_PER_TURN
+        while self._pending and self._steps_left:
+            self._pending[0].transport.resumeProducing()
+            self._run_next_step()
 
 
-class Encrypted(Protocol):
+class TlsProtocol(Protocol):
     """The TLS layer of one connection, which acts as the transport of the wrapped protocol.
 
     Args:
@@ -134,38 +134,38 @@ class Encrypted(Protocol):
     """
 
     transport: Any
-    _is_clear = False
+    _is_plaintext = False
 
     def __init__(
         self,
         inner: Any,
-        papers: Papers,
-        tls: ssl.SSLContext,
+        credentials: Credentials,
+        context: ssl.SSLContext,
         *,
-        recognise: Callable[[Certificate], Who] | None = None,
-        handshakes: Handshakes | None = None,
+        verify_peer: Callable[[Certificate], Principal] | None = None,
+        scheduler: TlsScheduler | None = None,
     ) -> None:
         self.inner = inner
-        self.who: Who | None = None
+        self.principal: Principal | None = None
         """The verified peer, `ANONYMOUS` if it sent no certificate, or None without a completed handshake."""
-        self.is_let_in = False
+        self.is_authenticated = False
         """Whether the wrapped protocol has authenticated and admitted the peer."""
-        self.on_lost: Callable[[Who | None, bool], object] = lambda who, is_cheap: None
-        self._papers = papers
-        self._recognise = recognise
-        self._handshakes = handshakes
+        self.on_close: Callable[[Principal | None, bool], object] = lambda principal, is_probe: None
+        self._credentials = credentials
+        self._verify_peer = verify_peer
+        self._scheduler = scheduler
         # BIOs never shrink, so they are fed one record at a time.
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._came = b""  # Unprocessed or incomplete records.
-        self._empty_bytes = self._data_bytes = self._small_records = 0
-        self._is_behind = False  # Complete records are waiting in `_receive_buffer`.
+        self._receive_buffer = b""  # Unprocessed or incomplete records.
+        self._overhead_bytes = self._data_bytes = self._small_records = 0
+        self._is_throttled = False  # Complete records are waiting in `_receive_buffer`.
         self._is_paused = False  # Paused by the wrapped protocol.
-        self._tls = tls.wrap_bio(self._incoming, self._outgoing, server_side=handshakes is not None)
-        self._held: list[bytes] | None = []  # None once the handshake has completed.
-        self._is_begun = False  # Tracked only on the server side.
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=scheduler is not None)
+        self._pending_writes: list[bytes] | None = []  # None once the handshake has completed.
+        self._has_received_data = False  # Tracked only on the server side.
         self._is_closing = False
         self._is_lost = False
-        self._trouble = ""
+        self._error = ""
 
     def __getattr__(self, name: str) -> Any:
         """Delegate all other attributes to the underlying transport."""
@@ -175,19 +175,19 @@ class Encrypted(Protocol):
 
     def write(self, data: bytes) -> None:
         """Encrypt and send data, or buffer it until the handshake completes."""
-        if self._held is not None:
-            self._held.append(data)
+        if self._pending_writes is not None:
+            self._pending_writes.append(data)
             return
-        if self._is_closing or self._trouble:
+        if self._is_closing or self._error:
             return
         self._small_records = 0
-        if 0 < len(data) <= RECORD_BYTES:  # Fast path: a single record.
+        if 0 < len(data) <= RECORD_BYTES_MAX:  # Fast path: a single record.
             self._tls.write(data)
             self.transport.write(self._outgoing.read())
             return
         records = []
-        for at in range(0, len(data), RECORD_BYTES):
-            self._tls.write(data[at : at + RECORD_BYTES])
+        for offset in range(0, len(data), RECORD_BYTES_MAX):
+            self._tls.write(data[offset : offset + RECORD_BYTES_MAX])
             records.append(self._outgoing.read())
         self.transport.write(b"".join(records))
 
@@ -203,24 +203,24 @@ class Encrypted(Protocol):
     def resumeProducing(self) -> None:
         """Resume delivering data, subject to throttling."""
         self._is_paused = False
-        if self._is_behind and self._handshakes is not None:
-            self._handshakes.slow_down(self)
+        if self._is_throttled and self._scheduler is not None:
+            self._scheduler.throttle(self)
         else:
             self.transport.resumeProducing()
 
     def loseWriteConnection(self) -> None:
         """Send close_notify and half-close the connection. Further input is discarded."""
-        if self._has_said_goodbye():
+        if self._send_close_notify():
             self.transport.loseWriteConnection()
 
     def loseConnection(self) -> None:
         """Send close_notify and close the connection."""
-        if self._has_said_goodbye():
+        if self._send_close_notify():
             self.transport.loseConnection()
 
-    def _has_said_goodbye(self) -> bool:
+    def _send_close_notify(self) -> bool:
         """Start TLS shutdown, or abort the connection and return False if the handshake is incomplete."""
-        if self._held is not None:
+        if self._pending_writes is not None:
             self.transport.abortConnection()
             return False
         if not self._is_closing:
@@ -234,123 +234,132 @@ class Encrypted(Protocol):
 
     def connectionMade(self) -> None:
         self.inner.makeConnection(self)
-        self._shake_hands()
+        self._advance_handshake()
 
     def dataReceived(self, data: bytes) -> None:
-        if self._trouble or self._is_closing:
+        if self._error or self._is_closing:
             return
-        if self.is_let_in and not self._came and self._small_records < SMALL_RECORDS_MAX:
-            size = len(data) - HEAD_BYTES
+        if self.is_authenticated and not self._receive_buffer and self._small_records < SMALL_RECORDS_MAX:
+            size = len(data) - RECORD_HEADER_BYTES
             # Fast path: exactly one complete record.
-            if 0 < size <= RECORD_BYTES and data[3] << 8 | data[4] == size:
+            if 0 < size <= RECORD_BYTES_MAX and data[3] << 8 | data[4] == size:
                 self._incoming.write(data)
-                if part := self._read():
+                if plaintext := self._read():
                     self._small_records += size < SMALL_RECORD_BYTES
                     self._data_bytes += size
-                    self.inner.dataReceived(part)
+                    self.inner.dataReceived(plaintext)
                     return
-                self._count_empty(max(size, EMPTY_RECORD_BYTES))
+                self._charge_overhead(max(size, EMPTY_RECORD_COST_BYTES))
                 data = b""
-        if not self._is_begun and self._handshakes is not None:
-            self._is_begun = True
-            if not data.startswith(HELLO):
-                self.on_clear_text(data)
+        if not self._has_received_data and self._scheduler is not None:
+            self._has_received_data = True
+            if not data.startswith(HANDSHAKE_RECORD_TYPE):
+                self.on_plaintext(data)
                 return
-        self._came += data
-        if self._held is not None and self._handshakes is not None:
-            self._handshakes.add(self)
+        self._receive_buffer += data
+        if self._pending_writes is not None and self._scheduler is not None:
+            self._scheduler.schedule_handshake(self)
         else:
-            self.go_on()
+            self.process_records()
 
-    def take_more(self) -> None:
+    def resume_after_throttle(self) -> None:
         """Process another batch of small records, unless the wrapped protocol has paused reading."""
         if not self._is_paused:
             self.transport.resumeProducing()
             self._small_records = 0
-            self.go_on()
+            self.process_records()
 
-    def go_on(self) -> None:
+    def process_records(self) -> None:
         """Process buffered records, advancing the handshake and delivering application data."""
-        came, at, self._is_behind = self._came, 0, False
-        parts: list[bytes] = []
-        while at + HEAD_BYTES <= len(came) and not (self._trouble or self._is_lost or self._is_closing):
+        buffer, offset, self._is_throttled = self._receive_buffer, 0, False
+        chunks: list[bytes] = []
+        while offset + RECORD_HEADER_BYTES <= len(buffer) and not (self._error or self._is_lost or self._is_closing):
             # OpenSSL rejects longer records.
-            size = HEAD_BYTES + min(came[at + 3] << 8 | came[at + 4], RECORD_BYTES + 256)
-            if at + size > len(came) and came[at] in KINDS:
+            size = RECORD_HEADER_BYTES + min(buffer[offset + 3] << 8 | buffer[offset + 4], RECORD_BYTES_MAX + 256)
+            if offset + size > len(buffer) and buffer[offset] in RECORD_TYPES:
                 break
             if size < SMALL_RECORD_BYTES:
-                if self._small_records >= SMALL_RECORDS_MAX and self._handshakes and self.who and self.who.kind != NODE:
-                    self._is_behind = True
-                    self._handshakes.slow_down(self)
+                if (
+                    self._small_records >= SMALL_RECORDS_MAX
+                    and self._scheduler
+                    and self.principal
+                    and self.principal.kind != NODE
+                ):
+                    self._is_throttled = True
+                    self._scheduler.throttle(self)
                     break
                 self._small_records += 1
-            self._incoming.write(came[at : at + size])
-            at, part = at + size, b""
-            if self._held is not None:
-                self._shake_hands()
-            elif part := self._read():
-                parts.append(part)
-                self._data_bytes += len(part)
-                if self.is_let_in or self.who is not GUEST:
+            self._incoming.write(buffer[offset : offset + size])
+            offset, plaintext = offset + size, b""
+            if self._pending_writes is not None:
+                self._advance_handshake()
+            elif plaintext := self._read():
+                chunks.append(plaintext)
+                self._data_bytes += len(plaintext)
+                if self.is_authenticated or self.principal is not ANONYMOUS:
                     continue
-            self._count_empty(STRANGER_RECORD_BYTES if part else max(size, EMPTY_RECORD_BYTES))
-        self._came = came[at:]
-        if parts:
-            self.inner.dataReceived(b"".join(parts))
-        if self._trouble and not self._is_lost:
+            self._charge_overhead(
+                UNAUTHENTICATED_RECORD_COST_BYTES if plaintext else max(size, EMPTY_RECORD_COST_BYTES)
+            )
+        self._receive_buffer = buffer[offset:]
+        if chunks:
+            self.inner.dataReceived(b"".join(chunks))
+        if self._error and not self._is_lost:
             self.transport.loseConnection()
 
-    def _count_empty(self, size: int) -> None:
-        self._empty_bytes += size
-        if self._empty_bytes > EMPTY_BYTES_MAX + self._data_bytes // 1000:
-            self._trouble = self._trouble or "it sends many records with little or nothing in them"
+    def _charge_overhead(self, size: int) -> None:
+        self._overhead_bytes += size
+        if self._overhead_bytes > OVERHEAD_BYTES_MAX + self._data_bytes // 1000:
+            self._error = self._error or "the peer sent too many empty or tiny TLS records"
 
     def _read(self) -> bytes:
         try:
-            return self._tls.read(RECORD_BYTES)
+            return self._tls.read(RECORD_BYTES_MAX)
         except (ssl.SSLWantReadError, ssl.SSLZeroReturnError):
             pass
         except ssl.SSLError as error:
-            self._trouble = why_not(error)
+            self._error = describe_tls_error(error)
         return b""
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        if self._trouble:
-            reason = Failure(TlsError(self._trouble))
+        if self._error:
+            reason = Failure(TlsError(self._error))
         self._is_lost = True
-        self.on_lost(self.who, self._is_clear or not (self._is_begun or reason.check(ConnectionAborted)))
+        self.on_close(
+            self.principal, self._is_plaintext or not (self._has_received_data or reason.check(ConnectionAborted))
+        )
         inner = self.inner
         del self.inner  # Break the reference cycle; the cyclic GC runs rarely in this process.
         inner.connectionLost(reason)
 
-    def on_clear_text(self, data: bytes) -> None:
+    def on_plaintext(self, data: bytes) -> None:
         """Reject a connection that did not start with a TLS handshake."""
-        self._trouble = "it speaks clear text, and this node does not (security: tls)"
+        self._error = "the peer sent plaintext, but this node requires TLS (security: tls)"
         self.transport.loseConnection()
 
-    def _shake_hands(self) -> None:
+    def _advance_handshake(self) -> None:
         try:
             self._tls.do_handshake()
             self.transport.write(self._outgoing.read())
             certificate = self._tls.getpeercert()
-            if self._recognise is not None:
-                self.who = self._recognise(certificate or {})
+            if self._verify_peer is not None:
+                self.principal = self._verify_peer(certificate or {})
             else:
-                self.who = self._papers.recognise(certificate) if certificate else GUEST
+                self.principal = self._credentials.verify(certificate) if certificate else ANONYMOUS
         except ssl.SSLWantReadError:
             self.transport.write(self._outgoing.read())
         except ssl.SSLError as error:
             self.transport.write(self._outgoing.read())  # Send the TLS alert.
-            self._trouble = why_not(error)
-        except Stranger as error:
-            self._trouble = str(error)
+            self._error = describe_tls_error(error)
+        except AuthenticationError as error:
+            self._error = str(error)
         else:
-            held, self._held = self._held, None
-            if held:
-                self.write(b"".join(held))
+            pending_writes, self._pending_writes = self._pending_writes, None
+            if pending_writes:
+                self.write(b"".join(pending_writes))
 
 
-class EncryptedPort(Factory[Protocol]):
+class TlsServerFactory(Factory[Protocol]):
     """Server factory that wraps another factory's protocols in TLS.
 
     Args:
@@ -362,11 +371,13 @@ class EncryptedPort(Factory[Protocol]):
 
     noisy = False
 
-    def __init__(self, factory: Any, identity: Identity, handshakes: Handshakes, refusal: bytes = b"") -> None:
+    def __init__(
+        self, factory: Any, identity: Identity, scheduler: TlsScheduler, plaintext_rejection: bytes = b""
+    ) -> None:
         self.factory = factory
         self.identity = identity
-        self.handshakes = handshakes
-        self.refusal = refusal
+        self.scheduler = scheduler
+        self.plaintext_rejection = plaintext_rejection
 
     def doStart(self) -> None:
         """Start the wrapped factory."""
@@ -378,41 +389,41 @@ class EncryptedPort(Factory[Protocol]):
 
     def buildProtocol(self, addr: IAddress | None) -> Protocol | None:
         """Accept a connection, or return None to close it if its address exceeds the rate limit."""
-        limiter, host = self.handshakes.limiter, getattr(addr, "host", "")
+        limiter, host = self.scheduler.limiter, getattr(addr, "host", "")
         inner = self.factory.buildProtocol(addr) if limiter.try_accept(host) else None
         if inner is None:
             return None
-        encrypted = self.accept(inner, self.identity.papers)
-        encrypted.on_lost = partial(limiter.record_close, host, self.handshakes.clock.seconds())
-        return encrypted
+        protocol = self.wrap_protocol(inner, self.identity.credentials)
+        protocol.on_close = partial(limiter.record_close, host, self.scheduler.clock.seconds())
+        return protocol
 
-    def accept(self, inner: Any, papers: Papers) -> Encrypted:
+    def wrap_protocol(self, inner: Any, credentials: Credentials) -> TlsProtocol:
         """Wrap a protocol in a server-side TLS layer."""
-        return _Accepted(self, inner, papers)
+        return _TlsOnlyProtocol(self, inner, credentials)
 
 
-class _Accepted(Encrypted):
+class _TlsOnlyProtocol(TlsProtocol):
     """A server-side connection that requires TLS."""
 
-    def __init__(self, port: EncryptedPort, inner: Any, papers: Papers) -> None:
-        super().__init__(inner, papers, papers.accepts, handshakes=port.handshakes)
-        self._port = port
+    def __init__(self, server_factory: TlsServerFactory, inner: Any, credentials: Credentials) -> None:
+        super().__init__(inner, credentials, credentials.server_context, scheduler=server_factory.scheduler)
+        self._server_factory = server_factory
 
-    def on_clear_text(self, data: bytes) -> None:
+    def on_plaintext(self, data: bytes) -> None:
         """Send the unencrypted rejection, then close the connection."""
-        self.transport.write(self._port.refusal)
-        super().on_clear_text(data)
+        self.transport.write(self._server_factory.plaintext_rejection)
+        super().on_plaintext(data)
 
 
-class OpenPort(EncryptedPort):
+class OptionalTlsServerFactory(TlsServerFactory):
     """Server factory that accepts both TLS and plaintext. Plaintext connections have no principal."""
 
-    def accept(self, inner: Any, papers: Papers) -> Encrypted:
+    def wrap_protocol(self, inner: Any, credentials: Credentials) -> TlsProtocol:
         """Wrap a protocol in a layer that detects TLS from the first byte."""
-        return _Admitted(inner, papers, papers.accepts, handshakes=self.handshakes)
+        return _OptionalTlsProtocol(inner, credentials, credentials.server_context, scheduler=self.scheduler)
 
 
-class _Admitted(Encrypted):
+class _OptionalTlsProtocol(TlsProtocol):
     """A server-side connection that becomes a pass-through if the client does not use TLS."""
 
     def makeConnection(self, transport: Any) -> None:
@@ -420,32 +431,32 @@ class _Admitted(Encrypted):
         directlyProvides(self, providedBy(transport))
         super().makeConnection(transport)
 
-    def on_clear_text(self, data: bytes) -> None:
+    def on_plaintext(self, data: bytes) -> None:
         """Switch to pass-through mode."""
-        self._is_clear = True
-        self._held = None
+        self._is_plaintext = True
+        self._pending_writes = None
         self.inner.dataReceived(data)
 
     def dataReceived(self, data: bytes) -> None:
-        if self._is_clear:
+        if self._is_plaintext:
             self.inner.dataReceived(data)
         else:
             super().dataReceived(data)
 
     def write(self, data: bytes) -> None:
-        if self._is_clear:
+        if self._is_plaintext:
             self.transport.write(data)
         else:
             super().write(data)
 
     def loseConnection(self) -> None:
-        if self._is_clear:
+        if self._is_plaintext:
             self.transport.loseConnection()
         else:
             super().loseConnection()
 
 
-class EncryptedDial(ClientFactory[Protocol]):
+class TlsClientFactory(ClientFactory[Protocol]):
     """Client factory that wraps another factory's protocol in TLS.
 
     Args:
@@ -463,12 +474,16 @@ class EncryptedDial(ClientFactory[Protocol]):
 
     def buildProtocol(self, addr: IAddress | None) -> Protocol | None:
         """Build the wrapped protocol and its client-side TLS layer."""
-        inner, papers = self._factory.buildProtocol(addr), self._identity.papers
-        return None if inner is None else Encrypted(inner, papers, papers.dials, recognise=self._recognise)
+        inner, credentials = self._factory.buildProtocol(addr), self._identity.credentials
+        return (
+            None
+            if inner is None
+            else TlsProtocol(inner, credentials, credentials.client_context, verify_peer=self._verify_peer)
+        )
 
-    def _recognise(self, certificate: Certificate) -> Who:
+    def _verify_peer(self, certificate: Certificate) -> Principal:
         """Verify the server against the current credentials, in case it was revoked during the handshake."""
-        return self._identity.papers.recognise_node(certificate, self._node)
+        return self._identity.credentials.verify_node(certificate, self._node)
 
     def clientConnectionFailed(self, connector: Any, reason: Failure) -> None:
         """Forward the failure to the wrapped factory."""

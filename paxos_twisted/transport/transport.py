@@ -20,18 +20,18 @@ from twisted.internet.interfaces import IReactorFDSet
 from twisted.internet.protocol import ClientFactory
 from twisted.python.failure import Failure
 
-from paxos_twisted.common.address import Address, Found, Unresolved
+from paxos_twisted.common.address import Address, LookupResult, NameResolutionError
 from paxos_twisted.common.limits import DIAL_TIMEOUT_S
 from paxos_twisted.security.identity import Identity
-from paxos_twisted.transport.dial import Connector, Dial
+from paxos_twisted.transport.dial import Connector, HostnameConnector
 from paxos_twisted.transport.interfaces import ListeningPort, Reactor
-from paxos_twisted.transport.tls import Encrypted, EncryptedDial
+from paxos_twisted.transport.tls import TlsClientFactory, TlsProtocol
 
 ENDPOINT_TIMEOUT_S: Final = 30.0
 """Fallback connection timeout. Callers normally cancel the attempt sooner."""
 
 
-class _SendsAtOnce(tcp.Connection):
+class _EagerWriteConnection(tcp.Connection):
     """Base class for connections that try to send data before buffering it."""
 
     def write(self, data: bytes) -> None:
@@ -60,23 +60,23 @@ class _SendsAtOnce(tcp.Connection):
 
 def unsent_bytes(transport: Any) -> int:
     """Return the size of a transport's write buffer, which Twisted does not expose publicly."""
-    if isinstance(transport, Encrypted):
+    if isinstance(transport, TlsProtocol):
         transport = transport.transport
     if not isinstance(transport, tcp.Connection):
         return 0
-    held: int = len(transport.dataBuffer) - transport.offset + transport._tempDataLen
-    return held
+    buffered: int = len(transport.dataBuffer) - transport.offset + transport._tempDataLen
+    return buffered
 
 
-class DirectServer(_SendsAtOnce, tcp.Server):
+class DirectServer(_EagerWriteConnection, tcp.Server):
     """A server-side transport that writes eagerly."""
 
 
-class DirectClient(_SendsAtOnce, tcp.Client):
+class DirectClient(_EagerWriteConnection, tcp.Client):
     """A client-side transport that writes eagerly."""
 
 
-ACCEPTS_AT_ONCE: Final = 32
+ACCEPTS_PER_TURN_MAX: Final = 32
 """Maximum number of connections to accept per turn. Twisted's own limit keeps growing during a flood."""
 
 
@@ -85,7 +85,7 @@ class _DirectPort(tcp.Port):
 
     def doRead(self) -> None:
         """Accept a bounded number of connections, so that existing ones are not starved."""
-        self.numberAccepts = min(self.numberAccepts, ACCEPTS_AT_ONCE)
+        self.numberAccepts = min(self.numberAccepts, ACCEPTS_PER_TURN_MAX)
         super().doRead()  # type: ignore[no-untyped-call]
 
 
@@ -94,7 +94,7 @@ class _DirectConnector(tcp.Connector):
         return DirectClient(self.host, self.port, self.bindAddress, self, self.reactor)  # type: ignore[no-untyped-call]
 
 
-class Sockets:
+class SocketFactory:
     """Factory for TCP listeners and connections, with eager writes if the reactor provides `IReactorFDSet`.
 
     Args:
@@ -105,11 +105,14 @@ class Sockets:
     """
 
     def __init__(
-        self, reactor: Reactor, own: Mapping[str, Found] | None = None, accepted: Reactor | None = None
+        self,
+        reactor: Reactor,
+        resolved_hosts: Mapping[str, LookupResult] | None = None,
+        server_reactor: Reactor | None = None,
     ) -> None:
         self._reactor = reactor
-        self._accepted = accepted or reactor
-        self._own = own or {}
+        self._server_reactor = server_reactor or reactor
+        self._resolved_hosts = resolved_hosts or {}
         self._is_direct = IReactorFDSet.providedBy(reactor)
 
     def listen(self, address: Address, factory: Any, backlog: int = 512) -> ListeningPort:
@@ -118,36 +121,36 @@ class Sockets:
         Raises:
             CannotListenError: The address is unresolvable, not local, or already in use.
         """
-        found = self._own.get(address.host, [address.host])
-        if isinstance(found, Unresolved):
-            raise CannotListenError(address.host, address.port, found)  # type: ignore[no-untyped-call]
+        hosts = self._resolved_hosts.get(address.host, [address.host])
+        if isinstance(hosts, NameResolutionError):
+            raise CannotListenError(address.host, address.port, hosts)  # type: ignore[no-untyped-call]
         ports: list[ListeningPort] = []
-        foreign: CannotListenError | None = None
-        for host in found:
+        unavailable_error: CannotListenError | None = None
+        for host in hosts:
             try:
                 ports.append(self._listen(host, address.port, factory, backlog))
             except CannotListenError as error:
                 if error.socketError.errno != errno.EADDRNOTAVAIL:
-                    _Ports(ports).stopListening()
+                    _MultiPort(ports).stopListening()
                     raise
-                foreign = error
+                unavailable_error = error
         if not ports:
-            assert foreign is not None
-            raise foreign
-        return ports[0] if len(ports) == 1 else _Ports(ports)
+            assert unavailable_error is not None
+            raise unavailable_error
+        return ports[0] if len(ports) == 1 else _MultiPort(ports)
 
     def connect(self, address: Address, factory: Any, timeout_s: float = DIAL_TIMEOUT_S) -> Connector:
         """Start connecting to `address`, and report the outcome to the `ClientFactory`."""
         if address.is_numeric:
             return self._connect(address.host, address.port, factory, timeout_s)
-        return Dial(self._reactor, self._connect, address, factory, timeout_s)
+        return HostnameConnector(self._reactor, self._connect, address, factory, timeout_s)
 
     def _listen(self, host: str, port: int, factory: Any, backlog: int) -> ListeningPort:
         if not self._is_direct:
             return self._reactor.listenTCP(port, factory, backlog, host)
-        listening = _DirectPort(port, factory, backlog, host, self._accepted)
-        listening.startListening()
-        return cast(ListeningPort, listening)
+        listening_port = _DirectPort(port, factory, backlog, host, self._server_reactor)
+        listening_port.startListening()
+        return cast(ListeningPort, listening_port)
 
     def _connect(self, host: str, port: int, factory: Any, timeout_s: float) -> Connector:
         if not self._is_direct:
@@ -166,40 +169,40 @@ class TcpEndpoint:
     def __init__(self, reactor: Any, address: Address, identity: Identity | None = None) -> None:
         self._identity = identity
         self._reactor = reactor
-        self._sockets = Sockets(reactor)
+        self._sockets = SocketFactory(reactor)
         self._address = address
 
     def connect(self, protocolFactory: Any) -> "Deferred[Any]":
         """Connect, and return a cancelable Deferred of the protocol that the factory builds."""
-        dial = _EndpointDial(self._reactor, protocolFactory)
-        factory = dial if self._identity is None else EncryptedDial(dial, self._identity)
-        dial.connector = self._sockets.connect(self._address, factory, ENDPOINT_TIMEOUT_S)
-        return dial.done
+        attempt = _EndpointFactory(self._reactor, protocolFactory)
+        factory = attempt if self._identity is None else TlsClientFactory(attempt, self._identity)
+        attempt.connector = self._sockets.connect(self._address, factory, ENDPOINT_TIMEOUT_S)
+        return attempt.connected
 
 
-class _EndpointDial(ClientFactory[Any]):
+class _EndpointFactory(ClientFactory[Any]):
     noisy = False
     connector: Connector
 
     def __init__(self, reactor: Any, factory: Any) -> None:
-        self.done: Deferred[Any] = Deferred(lambda _: self.connector.disconnect())
+        self.connected: Deferred[Any] = Deferred(lambda _: self.connector.disconnect())
         self._reactor = reactor
         self._factory = factory
 
     def buildProtocol(self, addr: Any) -> Any:
         protocol = self._factory.buildProtocol(addr)
-        self._reactor.callLater(0, self._tell, protocol)  # Fire after `makeConnection` has run.
+        self._reactor.callLater(0, self._fire_connected, protocol)  # Fire after `makeConnection` has run.
         return protocol
 
-    def _tell(self, protocol: Any) -> None:
-        if not self.done.called:  # The attempt may have been canceled.
-            self.done.callback(protocol)
+    def _fire_connected(self, protocol: Any) -> None:
+        if not self.connected.called:  # The attempt may have been canceled.
+            self.connected.callback(protocol)
 
     def clientConnectionFailed(self, connector: object, reason: Failure) -> None:
-        self.done.errback(reason)
+        self.connected.errback(reason)
 
 
-class _Ports:
+class _MultiPort:
     """An `IListeningPort` that groups the ports for all addresses of one host name."""
 
     def __init__(self, ports: Sequence[ListeningPort]) -> None:

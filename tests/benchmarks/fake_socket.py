@@ -10,7 +10,7 @@ class FakeSocket:
 
     def __init__(self) -> None:
         self.sent = b""
-        self.arriving: list[bytes] = []
+        self.incoming: list[bytes] = []
 
     def setsockopt(self, *option: int) -> None:
         """Ignore socket options."""
@@ -19,10 +19,10 @@ class FakeSocket:
         self.sent += data
 
     def recv(self, _: int) -> bytes:
-        return self.arriving.pop(0) if self.arriving else b""
+        return self.incoming.pop(0) if self.incoming else b""
 
 
-def plug(monkeypatch: pytest.MonkeyPatch) -> FakeSocket:
+def install_fake_socket(monkeypatch: pytest.MonkeyPatch) -> FakeSocket:
     """Make `socket.create_connection` return a fake socket, and return that socket."""
     fake = FakeSocket()
     monkeypatch.setattr(socket, "create_connection", lambda *_, **__: fake)

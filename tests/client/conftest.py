@@ -4,12 +4,12 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.client.harness import Stage
+from tests.client.harness import ClientHarness
 
 
 @pytest.fixture
-def stage() -> Iterator[Stage]:
+def harness() -> Iterator[ClientHarness]:
     """Provide a client pool with three fake nodes, and check for leaks afterward."""
-    stage = Stage()
-    yield stage
-    stage.end()
+    harness = ClientHarness()
+    yield harness
+    harness.end_position()

@@ -10,12 +10,12 @@ from typing import Final
 
 import click
 
-from paxos_twisted.apps.cli import FormError
+from paxos_twisted.apps.cli import InputError
 
 _OPTION: Final = re.compile(r"--?[^\W\d]")
 
 
-class UnknownOptionError(FormError):
+class UnknownOptionError(InputError):
     """An option was entered at the prompt, where commands accept none."""
 
 

@@ -9,12 +9,12 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from paxos_twisted.apps.cli import ClientSide
+from paxos_twisted.apps.cli import AppCli
 from paxos_twisted.transport.interfaces import Clock, DelayedCall
 from paxos_twisted_client.cli.statistics import GapMeter
-from paxos_twisted_client.connection import NS
+from paxos_twisted_client.connection import NS_PER_S
 from paxos_twisted_client.history import HistoryWriter
-from paxos_twisted_client.pool import Pool, Step
+from paxos_twisted_client.pool import DiscoveryStep, Pool
 from paxos_twisted_client.session import OK, REFUSED, Request, WindowFullError
 
 
@@ -34,17 +34,17 @@ class BenchPlan:
     seed: int = 0
     target: str = "first"
     """The node selection strategy; see `paxos_twisted_client.node_selection`."""
-    spread: int = 1
+    pools_per_client: int = 1
     """The number of pools over which each client distributes its requests round-robin."""
     workload: Mapping[str, Any] = field(default_factory=dict)
     """Application-specific options from `AppCli.pop_workload_options`."""
 
 
 @dataclass(slots=True)
-class Mark:
+class Trigger:
     """A shell command to run once `threshold` requests have returned a result."""
 
-    at: int
+    threshold: int
     command: str
     time_ns: int | None = None
     """The time at which the command started, or None if it has not."""
@@ -59,22 +59,22 @@ class BenchClient:
         self.pools = pools
         # A session can have only one batch in flight, so concurrent batches need a session each.
         self.sessions = [
-            pool.session() for pool in pools for _ in range(bench.plan.outstanding if bench.is_series else 1)
+            pool.open_session() for pool in pools for _ in range(bench.plan.outstanding if bench.is_batched else 1)
         ]
         self.rtts_ns = array("q")  # Round-trip times, in completion order.
         self.gap = GapMeter()
         self.sent = 0
-        self.under_way = 0
+        self.in_flight = 0
         self.reads = 0  # Completed reads that bypassed the log.
         self.rejected = 0  # Operations rejected by the application.
         self.refused = 0
         self.unknown = 0
         self._bench = bench
-        draw = bench.side.workload(bench.plan.seed, process, bench.plan.workload).next
+        next_op = bench.app_cli.make_workload(bench.plan.seed, process, bench.plan.workload).next_position
         batch = range(bench.plan.batch)
-        self._draw: Callable[[], Any] = (lambda: tuple([draw() for _ in batch])) if bench.is_series else draw
+        self._next_op: Callable[[], Any] = (lambda: tuple([next_op() for _ in batch])) if bench.is_batched else next_op
         self._callback = self._on_done  # Avoid creating a bound method for each request.
-        self._kept_op: Any = None  # Generated, but not submitted because the window was full.
+        self._retry_op: Any = None  # Generated, but not submitted because the window was full.
 
     @property
     def answered(self) -> int:
@@ -82,27 +82,31 @@ class BenchClient:
         return len(self.rtts_ns)
 
     @property
-    def ended(self) -> int:
+    def completed(self) -> int:
         """The number of completed requests, regardless of outcome."""
-        return self.sent - self.under_way
+        return self.sent - self.in_flight
 
-    def steps_since(self, time_ns: int) -> Sequence[Step]:
+    def steps_since(self, time_ns: int) -> Sequence[DiscoveryStep]:
         """Return the leader discovery steps of all this client's pools since `time_ns`."""
         return [step for pool in self.pools for step in pool.steps_since(time_ns)]
 
-    def add(self, started_ns: int) -> bool:
+    def start_request(self, started_ns: int) -> bool:
         """Start an additional request, or return False if the session's window is full."""
-        if not self.under_way:
-            self.gap.begin(started_ns)
+        if not self.in_flight:
+            self.gap.start_waiting(started_ns)
         if not self._submit(started_ns):
             return False
-        self.under_way += 1
+        self.in_flight += 1
         return True
 
-    def fill(self) -> None:
+    def fill_window(self) -> None:
         """Start requests until the planned number is in flight, the window is full or all requests are sent."""
         bench = self._bench
-        while self.under_way < bench.plan.outstanding and self.sent < bench.quota and self.add(bench.now_ns()):
+        while (
+            self.in_flight < bench.plan.outstanding
+            and self.sent < bench.closed_loop_limit
+            and self.start_request(bench.now_ns())
+        ):
             pass
 
     def _submit(self, started_ns: int | None = None) -> bool:
@@ -111,18 +115,18 @@ class BenchClient:
         Sessions are used in strict rotation, even if one is blocked, so that all nodes get the same load.
         """
         sessions = self.sessions
-        op = self._draw() if self._kept_op is None else self._kept_op
+        op = self._next_op() if self._retry_op is None else self._retry_op
         try:
             request = sessions[self.sent % len(sessions)].submit(op, self._callback, started_ns)
         except WindowFullError:
-            self._kept_op = op
+            self._retry_op = op
             return False
-        self._kept_op = None
+        self._retry_op = None
         self.sent += 1
         history = self._bench.history
         if history is not None:
             # The request is not flushed before the end of this reactor turn, so this timestamp precedes the send.
-            history.invoked(self.process, request, self._bench.now_ns())
+            history.record_invocation(self.process, request, self._bench.now_ns())
         return True
 
     def _on_done(self, request: Request) -> None:
@@ -130,31 +134,31 @@ class BenchClient:
         if request.outcome == OK:
             finished_ns = request.finished_ns
             self.rtts_ns.append(finished_ns - request.started_ns)
-            self.gap.answered(finished_ns, request.sent_ns)
+            self.gap.on_reply(finished_ns, request.sent_ns)
             if request.command is None:
                 self.reads += 1
             if count := bench.count_rejections(request.op, request.result):
                 self.rejected += count
         else:
             self._on_failure(request)
-        for watch in bench.watchers:
-            watch(self, request)
-        if self.sent >= bench.quota or not self._submit():
-            self.under_way -= 1  # No new request replaced this one.
-        if self.under_way < bench.plan.outstanding:
-            self._on_fewer(request)
+        for observer in bench.observers:
+            observer(self, request)
+        if self.sent >= bench.closed_loop_limit or not self._submit():
+            self.in_flight -= 1  # No new request replaced this one.
+        if self.in_flight < bench.plan.outstanding:
+            self._on_window_open(request)
 
-    def _on_fewer(self, request: Request) -> None:
+    def _on_window_open(self, request: Request) -> None:
         """Handle a completion that left fewer requests in flight than planned."""
         bench = self._bench
-        if not self.under_way and request.outcome == OK:
-            self.gap.end()
-        if self.ended == bench.plan.requests:
+        if not self.in_flight and request.outcome == OK:
+            self.gap.end_position()
+        if self.completed == bench.plan.requests:
             bench.on_client_done()
-        self.fill()
+        self.fill_window()
 
     def _on_failure(self, request: Request) -> None:
-        self.gap.failed(request.finished_ns)
+        self.gap.on_failure(request.finished_ns)
         if request.outcome == REFUSED:
             self.refused += 1
         elif not self._bench.stopped_ns:  # Requests interrupted by `Bench.stop` are not failures.
@@ -174,10 +178,10 @@ class Bench:
         pools: Sequence[Pool],
         plan: BenchPlan,
         *,
-        side: ClientSide,
+        app_cli: AppCli,
         history: HistoryWriter | None = None,
-        marks: Sequence[Mark] = (),
-        run: Callable[[str], "subprocess.Popen[bytes]"] | None = None,
+        triggers: Sequence[Trigger] = (),
+        run_command: Callable[[str], "subprocess.Popen[bytes]"] | None = None,
     ) -> None:
         """Create the clients, assigning each the next `plan.pools_per_client` pools.
 
@@ -186,37 +190,37 @@ class Bench:
         self.plan = plan
         self.total = plan.requests * plan.clients
         """The planned number of requests across all clients."""
-        self.is_series = plan.batch > 1
-        self.side = side
+        self.is_batched = plan.batch > 1
+        self.app_cli = app_cli
         self.pools = pools
         self.now_ns = pools[0].now_ns
         self.history = history
-        self.marks = sorted(marks, key=lambda mark: mark.at)
-        self.clients = [BenchClient(self, index, self._pools_of(index)) for index in range(plan.clients)]
-        self.watchers: list[Callable[[BenchClient, Request], object]] = []
+        self.triggers = sorted(triggers, key=lambda trigger: trigger.threshold)
+        self.clients = [BenchClient(self, index, self._select_pools(index)) for index in range(plan.clients)]
+        self.observers: list[Callable[[BenchClient, Request], object]] = []
         """Callbacks invoked with the client and the request on every completion."""
-        self.quota = 0 if plan.rate else plan.requests
+        self.closed_loop_limit = 0 if plan.rate else plan.requests
         """The number of requests that each client sends in a closed loop. It is 0 in an open loop and after `stop`."""
         self.started_ns = 0
         self.stopped_ns = 0
         self.cpu_s = 0.0
-        self.unwritten: list[str] = []
+        self.write_errors: list[str] = []
         """Error messages for output files that could not be written."""
         self.finished: Deferred[None] = Deferred()
         self._reactor = reactor
-        self._run = run or run_shell
-        self._next_mark = 0
-        self._counted = 0  # Counted only if there are triggers.
+        self._run_command = run_command or run_shell
+        self._next_trigger = 0
+        self._reply_count = 0  # Counted only if there are triggers.
         self._clients_left = plan.clients
-        self._tick: DelayedCall | None = None
+        self._send_timer: DelayedCall | None = None
         self._is_started = False
         self._is_stopped = False
         if history is not None:
-            self.watchers.append(self._write_history)
+            self.observers.append(self._write_history)
             # Defer the stop, because a write fails in the middle of submitting or completing a request.
             history.on_failure = lambda: reactor.callLater(0, self.stop)
-        if marks:
-            self.watchers.append(self._count_for_marks)
+        if triggers:
+            self.observers.append(self._count_reply)
 
     @property
     def answered(self) -> int:
@@ -224,47 +228,47 @@ class Bench:
         return sum(client.answered for client in self.clients)
 
     @property
-    def ended(self) -> int:
+    def completed(self) -> int:
         """The number of completed requests across all clients, regardless of outcome."""
-        return sum(client.ended for client in self.clients)
+        return sum(client.completed for client in self.clients)
 
     @property
     def seconds(self) -> float:
         """The elapsed time so far, or the total duration once stopped."""
-        return ((self.stopped_ns if self._is_stopped else self.now_ns()) - self.started_ns) / NS
+        return ((self.stopped_ns if self._is_stopped else self.now_ns()) - self.started_ns) / NS_PER_S
 
     def start(self) -> None:
         """Send the first requests."""
         self._is_started = True
         self.started_ns = self.now_ns()
         self.cpu_s = -time.process_time()
-        self._run_marks()
+        self._fire_triggers()
         if self.plan.rate is not None:
             self._send_due()
             return
         for client in self.clients:
-            client.fill()
+            client.fill_window()
 
     def stop(self) -> None:
         """Stop sending and fire `finished`, without waiting for requests in flight."""
         if self._is_stopped:
             return
         self._is_stopped = True
-        self.quota = 0
+        self.closed_loop_limit = 0
         self.stopped_ns = self.now_ns()
         if not self._is_started:
             self.started_ns = self.stopped_ns
             self.cpu_s = -time.process_time()
         self.cpu_s += time.process_time()
-        if self._tick is not None:
-            self._tick.cancel()
-            self._tick = None
+        if self._send_timer is not None:
+            self._send_timer.cancel()
+            self._send_timer = None
         self.finished.callback(None)
 
     def count_rejections(self, op: Any, result: Any) -> int:
         """Count the operations in a request that the application rejected."""
-        is_rejected = self.side.is_rejected
-        return sum(map(is_rejected, op, result)) if self.is_series else is_rejected(op, result)
+        is_rejected = self.app_cli.is_rejected
+        return sum(map(is_rejected, op, result)) if self.is_batched else is_rejected(op, result)
 
     def on_client_done(self) -> None:
         """Record that a client has finished, and stop after the last one."""
@@ -272,18 +276,18 @@ class Bench:
         if not self._clients_left:
             self.stop()
 
-    def _pools_of(self, index: int) -> list[Pool]:
-        first, spread = index * self.plan.spread, self.plan.spread
-        return [self.pools[number % len(self.pools)] for number in range(first, first + spread)]
+    def _select_pools(self, index: int) -> list[Pool]:
+        first, pools_per_client = index * self.plan.pools_per_client, self.plan.pools_per_client
+        return [self.pools[position % len(self.pools)] for position in range(first, first + pools_per_client)]
 
     def _send_due(self) -> None:
         """Send the open-loop requests that are due.
 
         Request i of client c is due at (i * clients + c) / rate seconds.
         """
-        self._tick = None
+        self._send_timer = None
         assert self.plan.rate is not None
-        period_ns = NS / self.plan.rate
+        period_ns = NS_PER_S / self.plan.rate
         now_ns = self.now_ns()
         next_ns: int | None = None
         for index, client in enumerate(self.clients):
@@ -292,32 +296,34 @@ class Bench:
                 if due_ns > now_ns:
                     next_ns = due_ns if next_ns is None else min(next_ns, due_ns)
                     break
-                if not client.add(due_ns):
+                if not client.start_request(due_ns):
                     next_ns = now_ns  # Retry soon. Latency is still measured from the due time.
                     break
         if next_ns is not None:
-            wait_s = max((next_ns - self.now_ns()) / NS, 0.001)
-            self._tick = self._reactor.callLater(wait_s, self._send_due)
+            wait_s = max((next_ns - self.now_ns()) / NS_PER_S, 0.001)
+            self._send_timer = self._reactor.callLater(wait_s, self._send_due)
 
     def _write_history(self, client: BenchClient, request: Request) -> None:
         assert self.history is not None
-        self.history.ended(client.process, request, client.steps_since(request.started_ns))
+        self.history.record_completion(client.process, request, client.steps_since(request.started_ns))
 
-    def _count_for_marks(self, client: BenchClient, request: Request) -> None:
+    def _count_reply(self, client: BenchClient, request: Request) -> None:
         if request.outcome == OK:
-            self._counted += 1
-            self._run_marks()
+            self._reply_count += 1
+            self._fire_triggers()
 
-    def _run_marks(self) -> None:
+    def _fire_triggers(self) -> None:
         """Start the commands whose threshold has been reached."""
-        while self._next_mark < len(self.marks) and self.marks[self._next_mark].at == self._counted:
-            mark = self.marks[self._next_mark]
-            self._next_mark += 1
-            mark.time_ns = self.now_ns()
-            mark.process = self._run(mark.command)
+        while (
+            self._next_trigger < len(self.triggers) and self.triggers[self._next_trigger].threshold == self._reply_count
+        ):
+            trigger = self.triggers[self._next_trigger]
+            self._next_trigger += 1
+            trigger.time_ns = self.now_ns()
+            trigger.process = self._run_command(trigger.command)
 
 
 def run_shell(command: str) -> "subprocess.Popen[bytes]":
     """Start a shell command in the background, with its output sent to stderr to keep the report clean."""
-    arguments: Any = {"stdin": subprocess.DEVNULL, "stdout": 2}
-    return subprocess.Popen(command, shell=True, **arguments)
+    stdio: Any = {"stdin": subprocess.DEVNULL, "stdout": 2}
+    return subprocess.Popen(command, shell=True, **stdio)

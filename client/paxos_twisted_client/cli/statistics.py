@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-PERCENTILE_METHOD = "nearest rank: the smallest observed value that at least 99 % of the values do not exceed"
+PERCENTILE_METHOD = "nearest rank: the smallest observed value that at least 99% of the values do not exceed"
 DEVIATION_METHOD = "sample (n-1)"
 
 
@@ -55,7 +55,7 @@ class GapMeter:
     not end it.
     """
 
-    __slots__ = ("_is_open", "_since_ns", "last_ns", "longest_end_ns", "longest_ns", "longest_sent_ns")
+    __slots__ = ("_is_waiting", "_since_ns", "last_ns", "longest_end_ns", "longest_ns", "longest_sent_ns")
 
     def __init__(self) -> None:
         self.longest_ns = 0
@@ -65,44 +65,44 @@ class GapMeter:
         """The time at which the longest gap ended."""
         self.longest_sent_ns = 0
         """The last send time of the request whose result ended the longest gap, or 0 if no result ended it."""
-        self._is_open = False
+        self._is_waiting = False
         self._since_ns = 0
 
-    def begin(self, now_ns: int) -> None:
+    def start_waiting(self, now_ns: int) -> None:
         """Start a gap when an idle client sends a request."""
-        if not self._is_open:
-            self._is_open = True
+        if not self._is_waiting:
+            self._is_waiting = True
             self._since_ns = now_ns
 
-    def answered(self, now_ns: int, sent_ns: int = 0) -> None:
+    def on_reply(self, now_ns: int, sent_ns: int = 0) -> None:
         """End the current gap with the result of a request last sent at `sent_ns`, and start the next gap."""
         gap_ns = self.last_ns = now_ns - self._since_ns
         if gap_ns > self.longest_ns:
             self.longest_ns, self.longest_end_ns, self.longest_sent_ns = gap_ns, now_ns, sent_ns
         self._since_ns = now_ns
 
-    def failed(self, now_ns: int) -> None:
+    def on_failure(self, now_ns: int) -> None:
         """Record the length of the current gap so far, without ending it."""
         since_ns = self._since_ns
-        self.answered(now_ns)
+        self.on_reply(now_ns)
         self._since_ns = since_ns
 
-    def end(self) -> None:
+    def end_position(self) -> None:
         """Mark the client as idle after its last pending request returns a result."""
-        self._is_open = False
+        self._is_waiting = False
 
     def waiting_ns(self, now_ns: int) -> int:
         """Return the length of the current gap, or 0 if the client is idle."""
-        return now_ns - self._since_ns if self._is_open else 0
+        return now_ns - self._since_ns if self._is_waiting else 0
 
 
 def overlap_ns(start_ns: int, stop_ns: int, spans: Iterable[tuple[int, int]]) -> int:
     """Return how much of [start_ns, stop_ns) is covered by the union of the (start, stop) intervals in `spans`."""
     covered = 0
-    reached = start_ns
-    for begin, end in sorted(spans):
-        first, last = max(begin, reached), min(end, stop_ns)
+    cursor = start_ns
+    for span_start, span_stop in sorted(spans):
+        first, last = max(span_start, cursor), min(span_stop, stop_ns)
         if first < last:
             covered += last - first
-            reached = last
+            cursor = last
     return covered

@@ -10,11 +10,11 @@ from typing import Any, Final, Self
 
 import msgspec
 
-END_S: Final = 10.0
+STOP_TIMEOUT_S: Final = 10.0
 """Time that a client gets to exit after SIGTERM before it is killed."""
 
 
-class ClientRun:
+class ClientProcess:
     """A client subprocess. When used as a context manager, it is killed on exit."""
 
     def __init__(self, program: str, arguments: Sequence[str], config: Path, output: Path) -> None:
@@ -25,10 +25,10 @@ class ClientRun:
         """
         self.output = output
         self.errors = output.with_name(output.name + ".err")
-        start = f"from paxos_twisted_client.cli.{program} import main; main()"
+        script = f"from paxos_twisted_client.cli.{program} import main; main()"
         with output.open("wb") as out, self.errors.open("wb") as err:
             self._process = subprocess.Popen(
-                [sys.executable, "-c", start, *arguments, "--config", str(config)],
+                [sys.executable, "-c", script, *arguments, "--config", str(config)],
                 stdin=subprocess.DEVNULL,
                 stdout=out,
                 stderr=err,
@@ -38,7 +38,7 @@ class ClientRun:
         return self
 
     def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+        self, exc_type: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         if self._process.poll() is None:
             self._process.kill()
@@ -59,14 +59,14 @@ class ClientRun:
     def stop(self) -> None:
         """Terminate the process, and kill it if it does not exit in time."""
         self._process.terminate()
-        if self.wait(END_S) is None:
+        if self.wait(STOP_TIMEOUT_S) is None:
             self._process.kill()
             self._process.wait()
 
     def lines(self) -> list[dict[str, Any]]:
         """Parse the complete JSON lines that the client has written to stdout."""
-        whole = self.output.read_bytes().split(b"\n")[:-1]
-        return [msgspec.json.decode(line, type=dict[str, Any]) for line in whole if line.strip()]
+        complete_lines = self.output.read_bytes().split(b"\n")[:-1]
+        return [msgspec.json.decode(line, type=dict[str, Any]) for line in complete_lines if line.strip()]
 
     def wait_lines(self, count: int, timeout_s: float) -> bool:
         """Wait for `count` lines of output. Return False if the client exits or the timeout expires first."""

@@ -3,7 +3,7 @@
 import os
 
 
-def crowd() -> float:
+def load_factor() -> float:
     """Estimate the slowdown relative to an idle host, as the load average per CPU but at least 1."""
     load, *_ = os.getloadavg()
     return max(1.0, load / (os.cpu_count() or 1))

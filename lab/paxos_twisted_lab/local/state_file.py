@@ -9,48 +9,48 @@ from typing import Final
 
 import msgspec
 
-from paxos_twisted.config.discovery import PROCESSES
+from paxos_twisted.config.discovery import PROCESSES_FILENAME
 from paxos_twisted_lab.local.processes import Process
 
-LOCK: Final = "processes.lock"
+LOCK_FILE: Final = "processes.lock"
 
 
-class Memory(msgspec.Struct):
+class ClusterState(msgspec.Struct):
     """The contents of the state file."""
 
-    runner: Process | None = None
+    supervisor: Process | None = None
     """The foreground process that owns the nodes, or None if they are detached."""
     nodes: dict[int, Process] = {}
     """The most recent process of each node that has been started."""
-    wanted: list[int] = []
+    start_requests: list[int] = []
     """Nodes that other commands have asked the supervisor to start as its children."""
 
 
-def recall(directory: Path) -> Memory:
+def read_state(directory: Path) -> ClusterState:
     """Read the state file. A missing or corrupt file yields an empty state, so no process will be signaled."""
     try:
-        return msgspec.json.decode((directory / PROCESSES).read_bytes(), type=Memory)
+        return msgspec.json.decode((directory / PROCESSES_FILENAME).read_bytes(), type=ClusterState)
     except (FileNotFoundError, msgspec.DecodeError):
-        return Memory()
+        return ClusterState()
 
 
 @contextmanager
-def remembering(directory: Path) -> Iterator[Memory]:
+def update_state(directory: Path) -> Iterator[ClusterState]:
     """Yield the state under an exclusive lock, and write it back atomically on exit.
 
     Raises:
         OSError: The file could not be written. Its previous contents are preserved.
     """
-    lock = os.open(directory / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    lock = os.open(directory / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        memory = recall(directory)
-        yield memory
-        unfinished = directory / f"{PROCESSES}.new"
+        state = read_state(directory)
+        yield state
+        temp_path = directory / f"{PROCESSES_FILENAME}.new"
         try:
-            unfinished.write_bytes(msgspec.json.format(msgspec.json.encode(memory), indent=2) + b"\n")
+            temp_path.write_bytes(msgspec.json.format(msgspec.json.encode(state), indent=2) + b"\n")
         except OSError as error:  # Errors from a write, such as ENOSPC, do not include the path.
-            raise OSError(error.errno, error.strerror, str(unfinished)) from error
-        unfinished.replace(directory / PROCESSES)
+            raise OSError(error.errno, error.strerror, str(temp_path)) from error
+        temp_path.replace(directory / PROCESSES_FILENAME)
     finally:
         os.close(lock)

@@ -6,7 +6,7 @@ import msgspec
 
 Json = dict[str, Any]
 
-DEFINITE: Final = frozenset({1, 10, 11, 12, 14, 20, 21, 22, 30})
+DEFINITE_ERROR_CODES: Final = frozenset({1, 10, 11, 12, 14, 20, 21, 22, 30})
 """Error codes that guarantee that the request did not and will not take effect. [Maelstrom, doc/protocol.md]"""
 
 
@@ -14,14 +14,14 @@ class Call(msgspec.Struct):
     """A client request and its reply."""
 
     client: int
-    number: int
+    msg_id: int
     node: str
     body: Json
-    begun_ns: int
-    ended_ns: int | None = None
+    start_ns: int
+    end_ns: int | None = None
     reply: Json | None = None
     """The reply body, or None if the request timed out."""
-    answered_by: str = ""
+    replied_by: str = ""
     """The node that sent the reply, which can differ from `node`."""
 
     @property
@@ -35,17 +35,17 @@ class Call(msgspec.Struct):
         return self.reply["code"] if self.reply is not None and self.reply["type"] == "error" else None
 
     @property
-    def is_done(self) -> bool:
+    def is_ok(self) -> bool:
         """Whether the request received a successful reply."""
         return self.reply is not None and self.reply["type"] != "error"
 
     @property
-    def is_open(self) -> bool:
+    def is_indeterminate(self) -> bool:
         """Whether the outcome is unknown, because of a timeout or an indefinite error."""
-        return self.reply is None or (self.code is not None and self.code not in DEFINITE)
+        return self.reply is None or (self.code is not None and self.code not in DEFINITE_ERROR_CODES)
 
 
-class Wrong(Exception):
+class InvalidHistoryError(Exception):
     """The history violates the workload's safety or liveness requirements.
 
     Args:
@@ -60,29 +60,29 @@ class Wrong(Exception):
         self.values = values or []
 
 
-class Undecided(Exception):
+class InconclusiveError(Exception):
     """The checker could not determine whether the history is valid."""
 
 
-def content(body: Json) -> Json:
+def extract_payload(body: Json) -> Json:
     """Return a message body without its protocol fields."""
     return {key: value for key, value in body.items() if key not in ("type", "msg_id", "in_reply_to")}
 
 
-def in_words(body: Json) -> str:
+def describe_body(body: Json) -> str:
     """Describe a message body, using its `text` field if it has one."""
     text = body.get("text")
     if isinstance(text, str) and text:
         return text
-    return ", ".join(f"{key} {_shown(value)}" for key, value in content(body).items())
+    return ", ".join(f"{key} {_format_value(value)}" for key, value in extract_payload(body).items())
 
 
-def in_short(body: Json) -> str:
+def format_values(body: Json) -> str:
     """Format the payload values of a message body, separated by spaces."""
-    return " ".join(map(_shown, content(body).values()))
+    return " ".join(map(_format_value, extract_payload(body).values()))
 
 
-def _shown(value: Any) -> str:
+def _format_value(value: Any) -> str:
     if isinstance(value, dict) and isinstance(value.get("type"), str):  # A nested message.
-        return f"({value['type']}: {in_words(value)})"
+        return f"({value['type']}: {describe_body(value)})"
     return value if isinstance(value, str) and value.isidentifier() else msgspec.json.encode(value).decode()

@@ -11,25 +11,32 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from paxos_twisted.common.types import Slot
-from paxos_twisted.observability.recording import Event
-from paxos_twisted.observability.trace_types import DECIDED, FAULT, Line
-from paxos_twisted_lab.simulator.mutation import Mutant, run_with, run_without
-from paxos_twisted_lab.simulator.recorder import Recorder, kind_of
-from paxos_twisted_lab.simulator.shrink import find, run_small
+from paxos_twisted.observability.recording import RecordedEvent
+from paxos_twisted.observability.trace_types import DECIDED, FAULT, TraceLine
+from paxos_twisted_lab.simulator.mutation import Mutant, run_baseline, run_mutated
+from paxos_twisted_lab.simulator.recorder import Recorder, get_event_kind
+from paxos_twisted_lab.simulator.shrink import find_minimal_case, run_small_cluster
 from paxos_twisted_lab.simulator.trace import Trace
-from paxos_twisted_lab.simulator.trace_filter import CUT, explaining, listed, narrowed, slots_in, steps_of
+from paxos_twisted_lab.simulator.trace_filter import (
+    CUT,
+    extract_slots,
+    format_nodes,
+    group_steps,
+    narrowed,
+    select_relevant_lines,
+)
 
-MORE_EVENTS: Final = 8000
+EXTRA_SEARCH_EVENTS: Final = 8000
 """The search in large worlds goes on for so many events from the first run that fails."""
 
-PAUSE_MS: Final = 4
+IDLE_MS_MAX: Final = 4
 """Nothing happens in a film for longer than that."""
 
-WAY_MS: Final = 2
+TRANSIT_MS_MIN: Final = 2
 """A message takes at least so long, so that one sees it."""
 
 
-MEANINGS: Final = {
+CONSEQUENCES: Final = {
     "AGR": "So nodes can apply different commands there, and do not agree any more.",
     "EA": "So replicas can execute different things there.",
     "EV": "So replicas can execute them in different orders.",
@@ -81,129 +88,145 @@ PLURAL: Final = {"i": "are", "ha": "have", "goe": "go", "doe": "do", "applie": "
 """Of the verbs that do not only lose their s, by what is left then."""
 
 
-class Harm(NamedTuple):
+class Counterexample(NamedTuple):
     """A run in which a rule was missed."""
 
-    one: Mutant
+    mutant: Mutant
     error: str
-    lines: Sequence[Line]
+    lines: Sequence[TraceLine]
     recorder: Recorder
 
     @property
-    def end(self) -> str:
+    def end_position(self) -> str:
         """What went wrong, as a sentence."""
-        if self.one.harm:
-            return self.one.harm
+        if self.mutant.consequence:
+            return self.mutant.consequence
         what = self.error.partition(": ")[2].partition(" [")[0].strip(" .") or self.error
         for ours, plain in PLAINER.items():
             what = re.sub(ours, plain, what)
         return f"{what[:1].upper()}{what[1:]}."
 
 
-def harm_of(one: Mutant) -> Harm | None:
+def find_counterexample(mutant: Mutant) -> Counterexample | None:
     """The shortest run that was found: in the small world, or else in a large one. None: no run misses this rule."""
-    if short := find(one):
-        return recorded(partial(run_small, one, short.seed, short.without, is_patient=short.is_patient), one)
+    if short := find_minimal_case(mutant):
+        return record_counterexample(
+            partial(run_small_cluster, mutant, short.seed, short.excluded, is_lenient=short.is_lenient), mutant
+        )
     failing, events = [], 0
-    for seed in range(one.seeds_max):
-        run = run_without(one, seed)
+    for seed in range(mutant.seeds_max):
+        run = run_mutated(mutant, seed)
         if run.error and run.nodes:
             failing.append(run)
         events += run.events if failing else 0
-        if events > MORE_EVENTS:
+        if events > EXTRA_SEARCH_EVENTS:
             break
-    for run in sorted(failing, key=lambda run: (not slots_in(run.error), run.nodes, run.events)):
-        if not run_with(one, run.seed).error:
-            return recorded(partial(run_without, one, run.seed), one)
+    for run in sorted(failing, key=lambda run: (not extract_slots(run.error), run.nodes, run.events)):
+        if not run_baseline(mutant, run.seed).error:
+            return record_counterexample(partial(run_mutated, mutant, run.seed), mutant)
     return None
 
 
-def recorded(run: Callable[..., Any], one: Mutant) -> Harm:
+def record_counterexample(run: Callable[..., Any], mutant: Mutant) -> Counterexample:
     """Repeat a run that fails, and keep what explains it."""
-    recorder = Recorder("", has_heartbeats=False)
-    error = run(trace=Trace(0, film=recorder)).error
-    film, lines = recorder.film(), recorder.lines
+    recorder = Recorder("", include_heartbeats=False)
+    error = run(trace=Trace(0, recorder=recorder)).error
+    recording, lines = recorder.get_recording(), recorder.lines
     proposals = [
-        proposal for slot in slots_in(error) if slot.isdecimal() for proposal in recorder.proposals(Slot(int(slot)))
+        proposal
+        for slot in extract_slots(error)
+        if slot.isdecimal()
+        for proposal in recorder.get_proposals(Slot(int(slot)))
     ]
-    for message in film.messages:
+    for message in recording.messages:
         message.text = narrowed(message.text, proposals)
     lines = [msgspec.structs.replace(line, text=narrowed(line.text, proposals)) for line in lines]
-    return Harm(one, error, explaining(lines, film, error), recorder)
+    return Counterexample(mutant, error, select_relevant_lines(lines, recording, error), recorder)
 
 
-def film_of(harm: Harm) -> dict[str, Any]:
+def pack_counterexample(counterexample: Counterexample) -> dict[str, Any]:
     """A film of the lines, as the page reads it: of the messages that they tell, and of the slot that goes wrong. Quiet
     time is cut."""
-    recorder = harm.recorder
-    film = copy(recorder.film())
-    if harm.error.startswith("LIN"):
-        film.end_ms = harm.lines[-1].time_ms
-    votes = [one for one in film.votes if one.time_ms <= film.end_ms]
+    recorder = counterexample.recorder
+    recording = copy(recorder.get_recording())
+    if counterexample.error.startswith("LIN"):
+        recording.end_ms = counterexample.lines[-1].time_ms
+    votes = [one for one in recording.votes if one.time_ms <= recording.end_ms]
     kept = [
         n
-        for n, one in enumerate(film.messages)
+        for n, one in enumerate(recording.messages)
         if any(
             (line.time_ms, line.node) == (one.sent_ms, one.src) and line.text.startswith(one.text)
-            for line in harm.lines
+            for line in counterexample.lines
         )
     ]
     moments = sorted(
-        {line.time_ms for line in harm.lines}
-        | {film.end_ms}
-        | {film.messages[n].sent_ms + max(film.messages[n].took_ms, 1) for n in kept}
+        {line.time_ms for line in counterexample.lines}
+        | {recording.end_ms}
+        | {recording.messages[n].sent_ms + max(recording.messages[n].latency_ms, 1) for n in kept}
     )
-    clock = [PAUSE_MS]
+    clock = [IDLE_MS_MAX]
     for before, now in itertools.pairwise(moments):
-        clock.append(clock[-1] + min(now - before, PAUSE_MS))
+        clock.append(clock[-1] + min(now - before, IDLE_MS_MAX))
 
     def cut(time_ms: int) -> int:
         return 0 if time_ms < moments[0] else clock[min(bisect_left(moments, time_ms), len(clock) - 1)]
 
     places = {old: new for new, old in enumerate(kept)}
-    film.messages = [
+    recording.messages = [
         msgspec.structs.replace(
             one,
             sent_ms=cut(one.sent_ms),
-            took_ms=max(cut(one.sent_ms + one.took_ms) - cut(one.sent_ms), WAY_MS) if one.took_ms >= 0 else WAY_MS,
+            latency_ms=max(cut(one.sent_ms + one.latency_ms) - cut(one.sent_ms), TRANSIT_MS_MIN)
+            if one.latency_ms >= 0
+            else TRANSIT_MS_MIN,
             cause=places.get(one.cause, -1),
         )
-        for one in (film.messages[n] for n in kept)
+        for one in (recording.messages[n] for n in kept)
     ]
-    film.votes = [msgspec.structs.replace(one, time_ms=cut(one.time_ms)) for one in votes]
-    film.links = [(cut(at_ms), node, peer, hears) for at_ms, node, peer, hears in film.links if at_ms <= film.end_ms]
-    states = {(cut(one.time_ms), one.node): one for one in film.states if one.time_ms <= film.end_ms}
-    film.states = [msgspec.structs.replace(one, time_ms=time_ms) for (time_ms, _), one in states.items()]
-    film.events = [
-        Event(cut(step[-1].time_ms), step[-1].node, kind_of(step[0]), _sentence(step, len(film.nodes)))
-        for step in steps_of(harm.lines)
+    recording.votes = [msgspec.structs.replace(one, time_ms=cut(one.time_ms)) for one in votes]
+    recording.links = [
+        (cut(at_ms), node, peer, hears) for at_ms, node, peer, hears in recording.links if at_ms <= recording.end_ms
     ]
-    if instead := harm.one.patch.__doc__:
-        film.events.insert(0, Event(0, 0, "instead", " ".join(instead.split())))
-    last = harm.one.harm or f"{harm.end} {MEANINGS.get(harm.error.partition(':')[0], '')}".strip()
-    film.events.append(Event(clock[-1] + PAUSE_MS, 0, "broken", last))
-    film.start_ms, film.end_ms = 0, clock[-1] + 2 * PAUSE_MS
-    film.calls, film.clients = [], 0
-    more: dict[str, Any] = {"rule": harm.one.rule}
-    slot = "".join(slots_in(harm.error)) if harm.error.startswith(("AGR", "ONE", "PRO")) else ""
-    if slot.isdecimal() and (proposals := recorder.proposals(Slot(int(slot)))):
+    states = {(cut(one.time_ms), one.node): one for one in recording.states if one.time_ms <= recording.end_ms}
+    recording.states = [msgspec.structs.replace(one, time_ms=time_ms) for (time_ms, _), one in states.items()]
+    recording.events = [
+        RecordedEvent(
+            cut(step[-1].time_ms), step[-1].node, get_event_kind(step[0]), _sentence(step, len(recording.nodes))
+        )
+        for step in group_steps(counterexample.lines)
+    ]
+    if instead := counterexample.mutant.patch.__doc__:
+        recording.events.insert(0, RecordedEvent(0, 0, "instead", " ".join(instead.split())))
+    last = (
+        counterexample.mutant.consequence
+        or f"{counterexample.end_position} {CONSEQUENCES.get(counterexample.error.partition(':')[0], '')}".strip()
+    )
+    recording.events.append(RecordedEvent(clock[-1] + IDLE_MS_MAX, 0, "broken", last))
+    recording.start_ms, recording.end_ms = 0, clock[-1] + 2 * IDLE_MS_MAX
+    recording.calls, recording.clients = [], 0
+    more: dict[str, Any] = {"rule": counterexample.mutant.rule}
+    slot = (
+        "".join(extract_slots(counterexample.error)) if counterexample.error.startswith(("AGR", "ONE", "PRO")) else ""
+    )
+    if slot.isdecimal() and (proposals := recorder.get_proposals(Slot(int(slot)))):
         more |= {"slot": int(slot), "proposals": proposals}
         values = {rnd: value for _, rnd, value in proposals}
-        rounds = [int(rnd) for rnd in re.findall(r"round (\d+)", harm.end) if int(rnd) in values]
-        if len(rounds) == 2 and harm.error.startswith("AGR"):
+        rounds = [int(rnd) for rnd in re.findall(r"round (\d+)", counterexample.end_position) if int(rnd) in values]
+        if len(rounds) == 2 and counterexample.error.startswith("AGR"):
             chosen, other = rounds
             votes = [one for one in votes if one.rnd == chosen and 0 <= int(slot) - one.slot < one.count]
             voters = {one.node: one.time_ms for one in reversed(votes)}
-            film.events[-1].text = (
-                f'A majority, {listed(voters)}, has voted for "{values[chosen]}" in slot {slot}, round {chosen}. '
+            recording.events[-1].text = (
+                f'A majority, {format_nodes(voters)}, has voted for "{values[chosen]}" in slot {slot}, round {chosen}. '
                 f'That is decided for ever. Yet round {other} puts "{values[other]}" there.'
             )
-            if other > chosen and (leader := _ignoring(harm.lines, voters, other)):
-                film.events[-1].text += f" Its leader, node {leader}, has ignored its own vote."
-    return film.packed() | more
+            if other > chosen and (leader := _ignoring(counterexample.lines, voters, other)):
+                recording.events[-1].text += f" Its leader, node {leader}, has ignored its own vote."
+    return recording.pack() | more
 
 
-def _ignoring(lines: Sequence[Line], voters: Mapping[int, int], rnd: int) -> int | None:
+def _ignoring(lines: Sequence[TraceLine], voters: Mapping[int, int], rnd: int) -> int | None:
     """The leader of a round, if it has voted before it asked for promises, and no crash has made it forget that.
     `voters`: when each has voted."""
     for line in lines:
@@ -213,14 +236,14 @@ def _ignoring(lines: Sequence[Line], voters: Mapping[int, int], rnd: int) -> int
     return None
 
 
-def _sentence(step: Sequence[Line], nodes: int) -> str:
+def _sentence(step: Sequence[TraceLine], nodes: int) -> str:
     """One sentence, whatever the nodes have said."""
     line = step[0]
     text, fate = re.findall(r"(.*?)(| Nobody hears this\.| This (?:does not reach|arrives) .*)$", line.text)[0]
     if line.kind == DECIDED:
         text = f"applies {text}"
     elif line.to:
-        whom = "the others" if len(line.to) == nodes - 1 > 1 else listed(line.to)
+        whom = "the others" if len(line.to) == nodes - 1 > 1 else format_nodes(line.to)
         said = (found.expand(told) for pattern, told in REPORTED.items() if (found := re.fullmatch(pattern, text)))
         text = next(said, f"to WHOM: {re.sub(r'[.?] (?=[A-Z])', ' — ', text).removesuffix('.')}").replace("WHOM", whom)
     if len(step) > 1:
@@ -228,10 +251,10 @@ def _sentence(step: Sequence[Line], nodes: int) -> str:
         text = re.sub(r"\bits\b", "their", text)
     for ours, plain in FATES.items():
         fate = re.sub(ours, plain, fate)
-    text = f"{listed(one.node for one in step).capitalize()} {text}{fate}"
+    text = f"{format_nodes(one.node for one in step).capitalize()} {text}{fate}"
     return text if text.endswith(("?", ".")) else f"{text}."
 
 
-def sentences_in(texts: Iterable[str]) -> int:
+def count_sentences(texts: Iterable[str]) -> int:
     """As a reader counts them."""
     return sum(len(re.findall(r"[.?!](?= |$)", text)) for text in texts)

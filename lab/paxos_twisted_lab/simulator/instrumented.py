@@ -7,14 +7,14 @@ from typing import Any
 from paxos_twisted.common.limits import Limits
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.protocol.command import Command
-from paxos_twisted.replica.cluster_clock import AgreedTime
+from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.replica.proposer_time import Proposal, ProposerTime
 from paxos_twisted.statemachine.application import Application
-from paxos_twisted.statemachine.replicated_state import Assembly, Picture, ReplicatedState
-from paxos_twisted_lab.simulator.invariants import AnyCommand, Invariants, Violation
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotBuilder, SnapshotLoader
+from paxos_twisted_lab.simulator.invariants import AnyCommand, InvariantError, Invariants
 
 
-class WatchedState(ReplicatedState):
+class InstrumentedState(ReplicatedState):
     """A replicated state that reports applied commands and snapshots to the invariant checker."""
 
     def __init__(
@@ -35,48 +35,48 @@ class WatchedState(ReplicatedState):
 
     def apply(self, slot: Slot, commands: list[AnyCommand]) -> list[Any]:  # type: ignore[override]
         results = super().apply(slot, commands)
-        counted = self.commands_applied + self.duplicates + self.noops + self.from_snapshot
-        if counted != self.applied + 1:
-            raise Violation(f"ADU: node {self._node} has counted {counted} commands in {self.applied + 1} slots")
+        total = self.commands_applied + self.duplicates + self.noops + self.slots_from_snapshot
+        if total != self.applied + 1:
+            raise InvariantError(f"ADU: node {self._node} has counted {total} commands in {self.applied + 1} slots")
         self._invariants.on_applied(self._node, slot, commands[: len(results)], results)
         return results
 
-    def photograph(self) -> Picture:
-        self._invariants.on_photograph(self._node, list(self.tables().values()))
-        return super().photograph()
+    def begin_snapshot(self) -> SnapshotBuilder:
+        self._invariants.on_snapshot_started(self._node, list(self.tables().values()))
+        return super().begin_snapshot()
 
-    def take_over(self, assembly: Assembly) -> None:
-        super().take_over(assembly)
-        self._invariants.on_installed(self._node, assembly.slot, assembly.digest, self.is_serving)
+    def install_from(self, loader: SnapshotLoader) -> None:
+        super().install_from(loader)
+        self._invariants.on_installed(self._node, loader.slot, loader.digest, self.is_serving)
 
 
-STAMP_WRONG_MS = 30_000
+TIMESTAMP_ERROR_MS_MAX = 30_000
 """The maximum timestamp error that clock drift can explain within one run."""
 
 
-class WatchedTime(ProposerTime):
+class InstrumentedProposerTime(ProposerTime):
     """A proposer clock that checks timestamps and registers the node's own proposals as valid requests."""
 
     def __init__(
         self,
         application: Application,
-        date: AgreedTime,
+        cluster_clock: ClusterClock,
         rng: random.Random,
         invariants: Invariants,
         true_ms: Callable[[], int],
     ) -> None:
-        super().__init__(application, date, rng)
+        super().__init__(application, cluster_clock, rng)
         self._true_ms = true_ms
         self._invariants = invariants
 
     def stamp(self, command: Command[Any]) -> Proposal:
-        wrong_ms = self.date() - self._true_ms()
-        if abs(wrong_ms) > STAMP_WRONG_MS:
-            raise Violation(f"TIME: {command!r} is stamped with a date that is {wrong_ms} ms off")
+        error_ms = self.cluster_clock() - self._true_ms()
+        if abs(error_ms) > TIMESTAMP_ERROR_MS_MAX:
+            raise InvariantError(f"TIME: the timestamp of {command!r} is off by {error_ms} ms")
         return super().stamp(command)
 
-    def due(self, now_ms: int, applied: Slot) -> list[Proposal]:
-        proposals = super().due(now_ms, applied)
+    def poll_due(self, now_ms: int, applied: Slot) -> list[Proposal]:
+        proposals = super().poll_due(now_ms, applied)
         for raw, _ in proposals:
             self._invariants.on_request(raw)
         return proposals

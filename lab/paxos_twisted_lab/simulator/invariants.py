@@ -20,23 +20,23 @@ import msgspec
 
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.events import Event
-from paxos_twisted.consensus.records import Record, SnapshotTaken
-from paxos_twisted.protocol.client import Answer, Answers, Bundle, Reply
-from paxos_twisted.protocol.command import NOOP, Command, Seal, Series
-from paxos_twisted.statemachine.table import Parts
-from paxos_twisted_lab.simulator.model import Model, ModelError
+from paxos_twisted.consensus.records import Record, SnapshotCompleteRecord
+from paxos_twisted.protocol.client import OpBatchReply, OpReply, Reply, RequestBatch
+from paxos_twisted.protocol.command import NOOP, Command, OpBatch, Reconfiguration
+from paxos_twisted.statemachine.table import ShardedTable
+from paxos_twisted_lab.simulator.model import ModelError, ReferenceModel
 
-SEAL = msgspec.msgpack.encode(Seal(0, (), NO_SLOT))[:2]
+RECONFIGURATION_PREFIX = msgspec.msgpack.encode(Reconfiguration(0, (), NO_SLOT))[:2]
 """The prefix of an encoded reconfiguration command. No client command starts with it."""
 
-AnyCommand = Command[Any] | Series[Any] | None
+AnyCommand = Command[Any] | OpBatch[Any] | None
 """The content of a slot. A batch takes one slot per operation and is stored in the first."""
 
 
-_BUNDLE_TAG: Final = Bundle.__struct_config__.tag
+_REQUEST_BATCH_TAG: Final = RequestBatch.__struct_config__.tag
 
 
-class Violation(AssertionError):
+class InvariantError(AssertionError):
     """An invariant was violated. The message starts with the invariant's name."""
 
 
@@ -58,28 +58,28 @@ class Invariants:
     Any `on_*` method may raise `InvariantError`.
     """
 
-    def __init__(self, nodes: Sequence[NodeId], model: Model) -> None:
+    def __init__(self, nodes: Sequence[NodeId], model: ReferenceModel) -> None:
         self.nodes = tuple(nodes)
         self.quorum_size = len(nodes) // 2 + 1
         self.model = model
         self.requests: set[bytes] = {NOOP}
         """The encoded form of every command that a client has sent."""
-        self.unstamped: Callable[[bytes], bytes] | None = None
+        self.strip_timestamp: Callable[[bytes], bytes] | None = None
         """Removes the proposer's timestamp from a command, or None if the application uses no timestamps."""
         self._muted: dict[NodeId, list[Record]] = {}
-        self.is_patient = False
+        self.is_lenient = False
         """Whether to tolerate breaches of protocol rules, so that the run continues to their visible consequences."""
 
-    def broken_promise(self, text: str) -> None:
+    def report_rule_breach(self, text: str) -> None:
         """Raise for a breach of a protocol rule that has had no visible effect yet, unless the checker is lenient."""
-        if not self.is_patient:
-            raise Violation(text)
+        if not self.is_lenient:
+            raise InvariantError(text)
 
-    def go_on(self, before: "Invariants") -> None:
+    def inherit_from(self, previous: "Invariants") -> None:
         """Carry the observed client requests over from the checker of the previous epoch."""
-        self.requests, self.unstamped = before.requests, before.unstamped
+        self.requests, self.strip_timestamp = previous.requests, previous.strip_timestamp
 
-    def on_copied(self, node: NodeId, slot: Slot, digest: str) -> None:
+    def on_snapshot_exported(self, node: NodeId, slot: Slot, digest: str) -> None:
         """Observe that `node` exported its state at `slot` as a snapshot with this digest."""
 
     # Hooks for engine-specific subclasses
@@ -102,14 +102,14 @@ class Invariants:
     def on_event(self, node: NodeId, event: Event) -> None:
         """Observe an engine event. Events are self-reported, so use them only for statistics."""
 
-    def on_photograph(self, node: NodeId, tables: Sequence[Parts[Any, Any]]) -> None:
+    def on_snapshot_started(self, node: NodeId, tables: Sequence[ShardedTable[Any, Any]]) -> None:
         """Observe the start of a snapshot of the replica's current state."""
 
     def on_applied(self, node: NodeId, slot: Slot, commands: Sequence[AnyCommand], results: list[Any]) -> None:
         """Observe the commands that a replica applied, starting at `slot`."""
         raise NotImplementedError
 
-    def on_installed(self, node: NodeId, slot: Slot, digest: str, is_foreign: bool) -> None:
+    def on_installed(self, node: NodeId, slot: Slot, digest: str, is_from_peer: bool) -> None:
         """Observe that a snapshot at `slot`, local or received from a peer, replaced the replica's state."""
         raise NotImplementedError
 
@@ -117,7 +117,7 @@ class Invariants:
         """Return whether `node` has applied the first occurrence of this request."""
         raise NotImplementedError
 
-    def is_level(self, nodes: Iterable[NodeId]) -> bool:
+    def has_converged(self, nodes: Iterable[NodeId]) -> bool:
         """Return whether each of `nodes` has applied every command that any node has applied."""
         raise NotImplementedError
 
@@ -125,7 +125,7 @@ class Invariants:
 
     def on_frame(self, payload: bytes) -> None:
         """Register the requests in a frame that a client sent."""
-        message = msgspec.msgpack.decode(payload) if payload[1] == _BUNDLE_TAG else None
+        message = msgspec.msgpack.decode(payload) if payload[1] == _REQUEST_BATCH_TAG else None
         for raw in (payload,) if message is None else map(msgspec.msgpack.encode, message[1]):
             self.on_request(raw)
 
@@ -133,28 +133,32 @@ class Invariants:
         """Register an encoded command as valid to propose."""
         self.requests.add(raw)
 
-    def check_sent(self, raw: bytes, where: str) -> None:
+    def check_validity(self, raw: bytes, location: str) -> None:
         """Check validity: the command must be a registered request or a reconfiguration."""
-        if raw in self.requests or raw.startswith(SEAL):
+        if raw in self.requests or raw.startswith(RECONFIGURATION_PREFIX):
             return
-        if self.unstamped is None or self.unstamped(raw) not in self.requests:
-            raise Violation(f"VAL: {where}: no client has sent {raw!r}")
+        if self.strip_timestamp is None or self.strip_timestamp(raw) not in self.requests:
+            raise InvariantError(f"VAL: {location}: no client has sent {raw!r}")
 
     def on_reply(self, node: NodeId, reply: Reply) -> None:
         """Check that a reply carries the result of its request, and that `node` has applied that request."""
-        if not isinstance(reply, Answer | Answers):
+        if not isinstance(reply, OpReply | OpBatchReply):
             return
-        told = result_of(reply)
-        first = self.model.effect(reply.client, reply.seq, told)
-        if first is None:
-            raise Violation(f"SES: node {node} answers a request that is not applied [{reply.client}/{reply.seq}]")
-        slot, result = first
-        if result != told:
-            raise Violation(f"SES: node {node} answers {reply.client}/{reply.seq} with {told!r}; it was {result!r}")
+        actual = extract_result(reply)
+        effect = self.model.find_effect(reply.client, reply.seq, actual)
+        if effect is None:
+            raise InvariantError(
+                f"SES: node {node} replies to a request that is not applied [{reply.client}/{reply.seq}]"
+            )
+        slot, result = effect
+        if result != actual:
+            raise InvariantError(
+                f"SES: node {node} replies to {reply.client}/{reply.seq} with {actual!r}, expected {result!r}"
+            )
         if not self.has_executed(node, reply.client, reply.seq):
-            raise Violation(
-                f"SES: node {node} answers {reply.client}/{reply.seq} of slot {slot}, "
-                f"and has applied {self.view(node).applied}"
+            raise InvariantError(
+                f"SES: node {node} replies to {reply.client}/{reply.seq} from slot {slot}, but has "
+                f"applied only up to {self.view(node).applied}"
             )
 
     def on_read(self, node: NodeId, slot: Slot, op: Any, client: int, result: Any) -> None:
@@ -162,7 +166,7 @@ class Invariants:
         try:
             self.model.check_read(slot, op, client, result)
         except ModelError as error:
-            raise Violation(f"{error} (node {node})") from error
+            raise InvariantError(f"{error} (node {node})") from error
 
     # Durability
 
@@ -196,98 +200,100 @@ class Invariants:
 
     # Final checks
 
-    def check_answers(self, answers: Sequence[tuple[int, int, Any]]) -> None:
+    def check_durability(self, replies: Sequence[tuple[int, int, Any]]) -> None:
         """Check durability: every acknowledged request must have taken effect with the result that the client saw."""
-        for client, seq, result in answers:
-            first = self.model.effect(client, seq, result)
-            if first is None or first[1] != result:
-                raise Violation(f"DUR: request {client}/{seq} was answered {result!r} and is now {first!r}")
+        for client, seq, result in replies:
+            effect = self.model.find_effect(client, seq, result)
+            if effect is None or effect[1] != result:
+                raise InvariantError(
+                    f"DUR: request {client}/{seq} returned {result!r}, but its final effect is {effect!r}"
+                )
 
 
 class LogInvariants(Invariants):
     """Invariants of engines with a totally ordered log, in which all replicas apply the same command per slot."""
 
-    def __init__(self, nodes: Sequence[NodeId], model: Model) -> None:
+    def __init__(self, nodes: Sequence[NodeId], model: ReferenceModel) -> None:
         super().__init__(nodes, model)
         self.views: dict[NodeId, NodeView] = {node: NodeView() for node in nodes}
         self.digests: dict[Slot, str] = {}
         self.commands: list[AnyCommand] = []
         """The applied commands, indexed by slot."""
 
-    def go_on(self, before: Invariants) -> None:
+    def inherit_from(self, previous: Invariants) -> None:
         """Carry the requests, log and state hashes over from the previous epoch."""
-        super().go_on(before)
-        assert isinstance(before, LogInvariants)
-        self.commands, self.digests = before.commands, before.digests
+        super().inherit_from(previous)
+        assert isinstance(previous, LogInvariants)
+        self.commands, self.digests = previous.commands, previous.digests
 
     def view(self, node: NodeId) -> NodeView:
         return self.views[node]
 
     def has_executed(self, node: NodeId, client: int, seq: int) -> bool:
-        first = self.model.first.get((client, seq))
-        return first is not None and first[0] <= self.view(node).applied
+        effect = self.model.first_executions.get((client, seq))
+        return effect is not None and effect[0] <= self.view(node).applied
 
-    def is_level(self, nodes: Iterable[NodeId]) -> bool:
+    def has_converged(self, nodes: Iterable[NodeId]) -> bool:
         last = len(self.model.results) - 1
         return all(self.view(node).applied == last for node in nodes)
 
-    def check_first(self, node: NodeId, slot: Slot, command: AnyCommand) -> None:
+    def check_decided(self, node: NodeId, slot: Slot, command: AnyCommand) -> None:
         """Check that `command` is decided in `slot`, which `node` is the first to apply."""
         raise NotImplementedError
 
     def on_record(self, node: NodeId, record: Record) -> None:
         """Track durable snapshots and check their state hashes."""
-        if type(record) is SnapshotTaken:
+        if type(record) is SnapshotCompleteRecord:
             view = self.view(node)
             view.snapshot = max(view.snapshot, record.slot)  # Storage keeps only the latest snapshot.
-            self.on_copied(node, record.slot, record.digest)
+            self.on_snapshot_exported(node, record.slot, record.digest)
 
-    def on_copied(self, node: NodeId, slot: Slot, digest: str) -> None:
+    def on_snapshot_exported(self, node: NodeId, slot: Slot, digest: str) -> None:
         """Check that all snapshots at a slot have the same state hash."""
         if self.digests.setdefault(slot, digest) != digest:
-            raise Violation(f"EQ: node {node} has another state hash after slot {slot} than others had")
+            raise InvariantError(f"EQ: the state hash of node {node} at slot {slot} differs from that of other nodes")
 
-    def on_installed(self, node: NodeId, slot: Slot, digest: str, is_foreign: bool) -> None:
+    def on_installed(self, node: NodeId, slot: Slot, digest: str, is_from_peer: bool) -> None:
         """Check that an installed snapshot does not move the replica backward and has the right state hash."""
         view = self.view(node)
         if slot < view.applied:
-            raise Violation(f"ADU: node {node} goes back from slot {view.applied} to a snapshot of slot {slot}")
+            raise InvariantError(f"ADU: node {node} rolls back from slot {view.applied} to a snapshot of slot {slot}")
         if slot >= len(self.commands):
-            raise Violation(f"ADU: node {node} installs a snapshot of slot {slot}, which nobody has applied")
+            raise InvariantError(f"ADU: node {node} installs a snapshot of slot {slot}, which no node has applied")
         if self.digests.setdefault(slot, digest) != digest:
-            raise Violation(f"EQ: node {node} installs a snapshot of slot {slot} with another hash than others had")
+            raise InvariantError(f"EQ: node {node} installs a snapshot of slot {slot} with a mismatched state hash")
         view.applied = slot
-        if is_foreign:
+        if is_from_peer:
             view.installs += 1
 
     def on_applied(self, node: NodeId, slot: Slot, commands: Sequence[AnyCommand], results: list[Any]) -> None:
         """Check agreement, apply order, exactly-once execution and state equality."""
         view = self.view(node)
         if slot != view.applied + 1:
-            raise Violation(f"ADU: node {node} applies slot {slot} after {view.applied}")
-        known = self.commands
+            raise InvariantError(f"ADU: node {node} applies slot {slot} after {view.applied}")
+        log = self.commands
         for command, result in zip(commands, results, strict=True):
-            if slot < len(known):
-                if known[slot] != command:
-                    raise Violation(
-                        f"AGR: node {node} differs from others in slot {slot} [{command!r}, {known[slot]!r}]"
+            if slot < len(log):
+                if log[slot] != command:
+                    raise InvariantError(
+                        f"AGR: node {node} applies a different command than its peers in slot {slot} [{command!r}, {log[slot]!r}]"
                     )
             else:
-                self.check_first(node, slot, command)
-                known.append(command)
+                self.check_decided(node, slot, command)
+                log.append(command)
             try:
                 self.model.check(slot, command, result)
             except ModelError as error:
-                raise Violation(f"{error} (node {node})") from error
+                raise InvariantError(f"{error} (node {node})") from error
             slot += 1
         view.applied = slot - 1
 
 
-def result_of(reply: Answer[Any] | Answers[Any]) -> Any:
+def extract_result(reply: OpReply[Any] | OpBatchReply[Any]) -> Any:
     """Return a reply's result in the reference model's form, which for a batch is an encoded list."""
-    return reply.result if isinstance(reply, Answer) else bytes(cast(msgspec.Raw, reply.result))
+    return reply.result if isinstance(reply, OpReply) else bytes(cast(msgspec.Raw, reply.result))
 
 
-def encoded(command: AnyCommand) -> bytes:
+def encode_command(command: AnyCommand) -> bytes:
     """Encode a command as clients and nodes do."""
     return NOOP if command is None else msgspec.msgpack.encode(command)

@@ -14,14 +14,14 @@ from paxos_twisted.apps.model import Model as CheckModel
 from paxos_twisted.checker.history import History
 from paxos_twisted.checker.linearizability import check_linearizable
 from paxos_twisted.checker.verdict import Outcome
-from paxos_twisted.common.limits import SERIES_MAX
+from paxos_twisted.common.limits import OP_BATCH_MAX
 from paxos_twisted.common.types import NO_SLOT, Slot
-from paxos_twisted.statemachine.application import Packed
-from paxos_twisted_lab.simulator.invariants import Violation
-from paxos_twisted_lab.simulator.model import Model
+from paxos_twisted.statemachine.application import PackedOps
+from paxos_twisted_lab.simulator.invariants import InvariantError
+from paxos_twisted_lab.simulator.model import ReferenceModel
 
 
-def check_order(history: History[Any, Any], model: Model, slowest_rate: float = 1.0) -> None:
+def check_order(history: History[Any, Any], model: ReferenceModel, slowest_rate: float = 1.0) -> None:
     """Check that the log order respects real time and that rejected requests had no effect.
 
     Args:
@@ -32,90 +32,92 @@ def check_order(history: History[Any, Any], model: Model, slowest_rate: float = 
     Raises:
         InvariantError: The log is not a valid linearization of the history.
     """
-    answered: Slot = NO_SLOT  # The highest slot of any completed request.
-    steps: list[tuple[int, Slot]] = []  # (time in ns, slot) for each advance of `acked_slot`.
-    called: dict[tuple[int, int], Slot] = {}  # The value of `acked_slot` when each request was invoked.
+    acked_slot: Slot = NO_SLOT  # The highest slot of any completed request.
+    ack_times: list[tuple[int, Slot]] = []  # (time in ns, slot) for each advance of `acked_slot`.
+    acked_at_invocation: dict[tuple[int, int], Slot] = {}  # The value of `acked_slot` when each request was invoked.
     for event in history.events():
         operation = history.operations[event if event >= 0 else ~event]
         key = operation.client, operation.seq
         request = f"request {operation.client}/{operation.seq} ({operation.op!r})"
         if event >= 0:
-            called[key] = answered
-            effect = model.first.get(key)
-            if effect is not None and effect[0] <= answered:
-                raise Violation(
-                    f"LIN: {request} took effect in slot {effect[0]}, below slot {answered}, which had been answered"
+            acked_at_invocation[key] = acked_slot
+            effect = model.first_executions.get(key)
+            if effect is not None and effect[0] <= acked_slot:
+                raise InvariantError(
+                    f"LIN: {request} took effect in slot {effect[0]}, below slot {acked_slot}, which was already acknowledged"
                 )
             continue
-        effect = model.effect(operation.client, operation.seq, operation.result)
+        effect = model.find_effect(operation.client, operation.seq, operation.result)
         if effect is None:
-            raise Violation(f"LIN: {request} was answered and has no effect")
+            raise InvariantError(f"LIN: {request} was acknowledged but has no effect")
         if effect[1] != operation.result:
-            raise Violation(f"LIN: {request} was answered {operation.result!r}; its slot gave {effect[1]!r}")
+            raise InvariantError(f"LIN: {request} returned {operation.result!r}, but its slot produced {effect[1]!r}")
         for slot, _ in model.reads.get(key, ()):
-            if slot < called[key]:
-                raise Violation(
-                    f"LIN: a client reads what was so after slot {slot}; slot {called[key]} had been answered before "
-                    f"[{request}]"
+            if slot < acked_at_invocation[key]:
+                raise InvariantError(
+                    f"LIN: a client reads the state at slot {slot}, although slot {acked_at_invocation[key]} was "
+                    f"already acknowledged [{request}]"
                 )
-        if effect[0] > answered:
-            answered = effect[0]
-            assert operation.end is not None
-            steps.append((operation.end, answered))
-    _check_old_reads(steps, model, slowest_rate)
+        if effect[0] > acked_slot:
+            acked_slot = effect[0]
+            assert operation.end_position is not None
+            ack_times.append((operation.end_position, acked_slot))
+    _check_stale_reads(ack_times, model, slowest_rate)
     for operation in history.operations:
-        if operation.outcome == "fail" and (key := (operation.client, operation.seq)) in model.first:
-            raise Violation(f"LIN: a request was refused and yet took effect, in slot {model.first[key][0]} [{key}]")
-
-
-def _check_old_reads(steps: list[tuple[int, Slot]], model: Model, slowest_rate: float) -> None:
-    """Check that each stale read reflects every request acknowledged before its staleness bound."""
-    for time_ms, age_ms, slot in model.old_reads:
-        since_ns = int((time_ms - age_ms / slowest_rate) * 1_000_000)
-        place = bisect_left(steps, (since_ns, NO_SLOT))
-        if place and steps[place - 1][1] > slot:
-            raise Violation(
-                f"LIN: a read at {time_ms} ms might lack the last {age_ms} ms. It was made after slot {slot}, "
-                f"and slot {steps[place - 1][1]} had been answered before"
+        if operation.outcome == "fail" and (key := (operation.client, operation.seq)) in model.first_executions:
+            raise InvariantError(
+                f"LIN: a request was rejected but took effect in slot {model.first_executions[key][0]} [{key}]"
             )
 
 
-def parts_of_series(history: History[Any, Any], series_type: type[Packed] | None) -> History[Any, Any]:
+def _check_stale_reads(ack_times: list[tuple[int, Slot]], model: ReferenceModel, slowest_rate: float) -> None:
+    """Check that each stale read reflects every request acknowledged before its staleness bound."""
+    for time_ms, max_staleness_ms, slot in model.stale_reads:
+        since_ns = int((time_ms - max_staleness_ms / slowest_rate) * 1_000_000)
+        index = bisect_left(ack_times, (since_ns, NO_SLOT))
+        if index and ack_times[index - 1][1] > slot:
+            raise InvariantError(
+                f"LIN: a read at {time_ms} ms with a maximum staleness of {max_staleness_ms} ms saw slot {slot}, "
+                f"although slot {ack_times[index - 1][1]} was acknowledged before that bound"
+            )
+
+
+def expand_batches(history: History[Any, Any], batch_type: type[PackedOps] | None) -> History[Any, Any]:
     """Return the history with each batch split into one request per operation, as the search requires.
 
     The operations share the batch's invocation and completion times. The reference model checks their atomicity.
     """
-    if series_type is None:
+    if batch_type is None:
         return history
-    parts: History[Any, Any] = History()
-    decode = msgspec.msgpack.Decoder(list[series_type.told_type]).decode  # type: ignore[name-defined]
+    expanded: History[Any, Any] = History()
+    decode = msgspec.msgpack.Decoder(list[batch_type.compact_result_type]).decode  # type: ignore[name-defined]
     for event in history.events():
         operation = history.operations[event if event >= 0 else ~event]
-        is_series = type(operation.op) is tuple
-        first = operation.seq * SERIES_MAX
+        is_batch = type(operation.op) is tuple
+        first_seq = operation.seq * OP_BATCH_MAX
         if event >= 0:
-            for seq, op in enumerate(operation.op if is_series else (operation.op,), first):
-                parts.invoke(operation.process, operation.client, seq, op, operation.call)
+            for seq, op in enumerate(operation.op if is_batch else (operation.op,), first_seq):
+                expanded.invoke(operation.process, operation.client, seq, op, operation.call)
         else:
-            assert operation.end is not None
+            assert operation.end_position is not None
             results = (operation.result,)
-            if is_series:
-                results = series_type.of(operation.op).results(decode(cast(bytes, operation.result)))
-            for seq, result in enumerate(results, first):
-                parts.ok(operation.process, operation.client, seq, result, operation.end)
-    return parts
+            if is_batch:
+                results = batch_type.from_ops(operation.op).expand_results(decode(cast(bytes, operation.result)))
+            for seq, result in enumerate(results, first_seq):
+                expanded.ok(operation.process, operation.client, seq, result, operation.end_position)
+    return expanded
 
 
-SEARCH_STEPS = 100_000
+SEARCH_STEPS_MAX = 100_000
 """The step limit of the search. A few hundred steps usually suffice."""
 
 
-def search_order(history: History[Any, Any], model: CheckModel[Any, Any], steps: int = SEARCH_STEPS) -> None:
+def search_order(history: History[Any, Any], model: CheckModel[Any, Any], max_steps: int = SEARCH_STEPS_MAX) -> None:
     """Search for any order of the requests that explains all replies.
 
     Raises:
         InvariantError: No such order exists. An inconclusive search does not raise.
     """
-    verdict = check_linearizable(model, history, steps)
+    verdict = check_linearizable(model, history, max_steps)
     if verdict.outcome is Outcome.VIOLATION:
-        raise Violation(f"LIN: no order of the requests explains the answers: {verdict.violation!r}")
+        raise InvariantError(f"LIN: no order of the requests explains the replies: {verdict.violation!r}")

@@ -22,7 +22,7 @@ import msgspec
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import LinkState
 from paxos_twisted.server.peers.faults import FaultLayer
-from paxos_twisted_lab.simulator.invariants import Violation
+from paxos_twisted_lab.simulator.invariants import InvariantError
 from paxos_twisted_lab.simulator.scheduler import Scheduler
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ class Host(Protocol):
     node: NodeId
     is_running: bool
     """Whether the process exists. It may be paused."""
-    is_frozen: bool
+    is_paused: bool
     is_powered: bool
     """Whether the host is powered on, so that its kernel responds."""
     incarnation: int
@@ -53,11 +53,11 @@ class Host(Protocol):
         """Handle an encoded message from `src`."""
         ...
 
-    def link_changed(self, peer: NodeId, state: LinkState) -> None:
+    def on_link_changed(self, peer: NodeId, state: LinkState) -> None:
         """Handle a state change of the link to `peer`."""
         ...
 
-    def welcomes(self, peer: Any) -> bool:
+    def accepts_peer(self, peer: Any) -> bool:
         """Return whether a handshake from `peer` would succeed."""
         ...
 
@@ -65,24 +65,34 @@ class Host(Protocol):
 class Link:
     """The stream from `src` to `dst`."""
 
-    __slots__ = ("cut", "dst", "dst_incarnation", "held", "is_up", "last_ms", "pause_ms", "retry", "src")
+    __slots__ = (
+        "backoff_ms",
+        "cut",
+        "dst",
+        "dst_incarnation",
+        "held",
+        "is_up",
+        "last_arrival_ms",
+        "src",
+        "timer_generation",
+    )
 
     def __init__(self, src: Host, dst: Host) -> None:
         self.src = src
         self.dst = dst
         self.is_up = False
         self.dst_incarnation = 0
-        self.last_ms = 0
+        self.last_arrival_ms = 0
         """The arrival time of the last message that was sent in order."""
         self.cut: str | None = None
         """None if intact, "drop" to lose messages, or "hold" to deliver them on healing, as TCP would."""
         self.held: list[bytes] = []
-        self.pause_ms = RECONNECT_MS
-        self.retry = 0
+        self.backoff_ms = RECONNECT_MS
+        self.timer_generation = 0
         """The generation of the latest connection timer. Timers of earlier generations are ignored."""
 
 
-class Filter(Protocol):
+class MessageFilter(Protocol):
     """A callback with which a scenario drops or delays individual messages."""
 
     def __call__(self, src: NodeId, dst: NodeId, message: Any) -> int | None:
@@ -101,13 +111,13 @@ class SimNetwork:
         self.links: dict[tuple[NodeId, NodeId], Link] = {}
         self.hosts: dict[NodeId, Host] = {}
         self.faults: FaultLayer | None = None
-        self.filter: Filter | None = None
+        self.filter: MessageFilter | None = None
         self.tamper: Callable[[NodeId, NodeId, Any], Any] | None = None
         """A hook that replaces messages in transit, to simulate a faulty peer."""
-        self.keep: Callable[[Link, Any, bytes], bool] | None = None
+        self.intercept: Callable[[Link, Any, bytes], bool] | None = None
         """A hook that returns True to hold a message until `release` is called. Used for manual delivery in lessons."""
         self.on_trace: Callable[[str], None] | None = None
-        self.film: Recorder | None = None
+        self.recorder: Recorder | None = None
         self.sent = 0
         self.dropped = 0
         self._encode = msgspec.msgpack.Encoder().encode
@@ -126,68 +136,70 @@ class SimNetwork:
         """Send `message` to each receiver. As in the real transport, it is dropped on links that are down."""
         payload = self._encode(message)
         if len(payload) > self._frame_bytes:
-            raise Violation(f"MEM: a {type(message).__name__} of {len(payload)} bytes of node {src} fits no frame")
+            raise InvariantError(
+                f"MEM: a {len(payload)}-byte {type(message).__name__} from node {src} exceeds the frame limit"
+            )
         for dst in receivers:
             if self.tamper is None:
                 self._send_payload(src, dst, message, payload)
             else:
-                other = self.tamper(src, dst, message)
-                self._send_payload(src, dst, other, self._encode(other))
+                replacement = self.tamper(src, dst, message)
+                self._send_payload(src, dst, replacement, self._encode(replacement))
 
     def _send_payload(self, src: NodeId, dst: NodeId, message: Any, payload: bytes) -> None:
         link = self.links[src, dst]
         self.sent += 1
-        if self.film is not None:
-            payload = self.film.sent(src, dst, message, payload)
-        extra = 0 if self.filter is None else self.filter(src, dst, message)
-        if not link.is_up or extra is None:
+        if self.recorder is not None:
+            payload = self.recorder.on_send(src, dst, message, payload)
+        extra_delay_ms = 0 if self.filter is None else self.filter(src, dst, message)
+        if not link.is_up or extra_delay_ms is None:
             self.dropped += 1
             if self.on_trace is not None:
                 self.on_trace(f"{src}->{dst} lost {message!r}")
             return
         if self.on_trace is not None:
             self.on_trace(f"{src}->{dst} send {message!r}")
-        if self.keep is not None and self.keep(link, message, payload):
+        if self.intercept is not None and self.intercept(link, message, payload):
             return
-        if extra:
-            self.scheduler.after(self._latency() + extra, partial(self._arrive, link, payload, 0))
+        if extra_delay_ms:
+            self.scheduler.after(self._choose_latency() + extra_delay_ms, partial(self._deliver, link, payload, 0))
         elif self.faults is None:
             self._send_in_order(link, payload)
         else:
             self._send_with_faults(link, self.faults.plan(src, dst, message, self.scheduler.now_ms), payload)
 
-    def let_go(self, link: Link, payload: bytes) -> None:
+    def release(self, link: Link, payload: bytes) -> None:
         """Deliver a message that `intercept` held. Neither node may have restarted in the meantime."""
         self._send_in_order(link, payload)
 
-    def _latency(self) -> int:
+    def _choose_latency(self) -> int:
         return self.latency_ms + int(self._random() * self._spread)
 
     def _send_in_order(self, link: Link, payload: bytes) -> None:
         time = self.scheduler.now_ms + self.latency_ms + int(self._random() * self._spread)
-        time = max(time, link.last_ms)
-        link.last_ms = time
-        self.scheduler.at(time, partial(self._arrive, link, payload, link.dst_incarnation))
+        time = max(time, link.last_arrival_ms)
+        link.last_arrival_ms = time
+        self.scheduler.at(time, partial(self._deliver, link, payload, link.dst_incarnation))
 
-    def _send_with_faults(self, link: Link, plan: tuple[int, ...], payload: bytes) -> None:
-        if not plan:
+    def _send_with_faults(self, link: Link, delays: tuple[int, ...], payload: bytes) -> None:
+        if not delays:
             self.dropped += 1
             if self.on_trace is not None:
                 self.on_trace(f"{link.src.node}->{link.dst.node} dropped the message above")
-        for delay_ms in plan:
+        for delay_ms in delays:
             if delay_ms:
-                self.scheduler.after(delay_ms, partial(self._send_late, link, payload, link.src.incarnation))
+                self.scheduler.after(delay_ms, partial(self._send_delayed, link, payload, link.src.incarnation))
             else:
                 self._send_in_order(link, payload)
 
-    def _send_late(self, link: Link, payload: bytes, incarnation: int) -> None:
+    def _send_delayed(self, link: Link, payload: bytes, incarnation: int) -> None:
         """Send a message that the fault layer delayed, unless the link or the sending process has gone down."""
         if link.is_up and link.src.is_running and link.src.incarnation == incarnation:
             self._send_in_order(link, payload)
         else:
             self.dropped += 1
 
-    def _arrive(self, link: Link, payload: bytes, incarnation: int) -> None:
+    def _deliver(self, link: Link, payload: bytes, incarnation: int) -> None:
         """Deliver a message to the given incarnation. A filter-delayed message uses 0, which matches any."""
         dst = link.dst
         if link.cut is not None:
@@ -198,8 +210,8 @@ class SimNetwork:
         elif not dst.is_running or (incarnation and incarnation != dst.incarnation):
             self.dropped += 1
         else:
-            if self.film is not None:
-                self.film.arrived(payload)
+            if self.recorder is not None:
+                self.recorder.on_delivered(payload)
             dst.receive(link.src.node, payload)
 
     # Partitions
@@ -208,25 +220,25 @@ class SimNetwork:
         """Cut one direction of a link. Neither node is notified until the connection times out."""
         link = self.links[src, dst]
         link.cut = mode
-        if self.film is not None:
-            self.film.linked(src, dst, is_heard=False)
+        if self.recorder is not None:
+            self.recorder.on_link(src, dst, is_up=False)
         if link.is_up:
-            self._plan(link, CONNECTION_TIMEOUT_MS, self._time_out)
+            self._set_timer(link, CONNECTION_TIMEOUT_MS, self._on_timeout)
 
-    def mend(self, src: NodeId, dst: NodeId) -> None:
+    def heal(self, src: NodeId, dst: NodeId) -> None:
         """Heal one direction of a link, and deliver any held messages in order."""
         link = self.links[src, dst]
         if link.cut is None:
             return
         link.cut = None
-        if self.film is not None:
-            self.film.linked(src, dst, is_heard=True)
+        if self.recorder is not None:
+            self.recorder.on_link(src, dst, is_up=True)
         held, link.held = link.held, []
         for payload in held:
             self._send_in_order(link, payload)
         if not link.is_up and link.src.is_running:
-            link.pause_ms = RECONNECT_MS
-            self._plan(link, RECONNECT_MS, self._connect)
+            link.backoff_ms = RECONNECT_MS
+            self._set_timer(link, RECONNECT_MS, self._connect)
 
     def is_cut(self, src: NodeId, dst: NodeId) -> bool:
         """Return whether the link from `src` to `dst` is cut."""
@@ -234,79 +246,79 @@ class SimNetwork:
 
     # Connections
 
-    def started(self, node: NodeId) -> None:
+    def on_started(self, node: NodeId) -> None:
         """Schedule the connections to and from a node that has just started."""
         for (src, dst), link in self.links.items():
             if src == node:
                 link.is_up = False
-                link.pause_ms = RECONNECT_MS
-                self._plan(link, 1, self._connect)
+                link.backoff_ms = RECONNECT_MS
+                self._set_timer(link, 1, self._connect)
             elif dst == node and link.src.is_running:
-                link.pause_ms = RECONNECT_MS
+                link.backoff_ms = RECONNECT_MS
                 if link.is_up:  # The rebooted host resets the old connection.
-                    self._plan(link, self.latency_ms, self._lost)
+                    self._set_timer(link, self.latency_ms, self._on_connection_lost)
                 else:
-                    self._plan(link, int(self._random() * RECONNECT_MS_MAX), self._connect)
+                    self._set_timer(link, int(self._random() * RECONNECT_MS_MAX), self._connect)
 
-    def stopped(self, node: NodeId) -> None:
+    def on_stopped(self, node: NodeId) -> None:
         """Close a stopped node's links. Peers notice promptly only if its host still has power."""
         is_powered = self.hosts[node].is_powered
-        if self.film is not None:
-            self.film.look()
+        if self.recorder is not None:
+            self.recorder.sample_states()
         for (src, dst), link in self.links.items():
             if src == node:
                 link.is_up = False
-                link.retry += 1
+                link.timer_generation += 1
             elif dst == node and link.is_up:
                 if is_powered:
-                    self._plan(link, self._latency(), self._lost)
+                    self._set_timer(link, self._choose_latency(), self._on_connection_lost)
                 else:
-                    self._plan(link, CONNECTION_TIMEOUT_MS, self._time_out)
+                    self._set_timer(link, CONNECTION_TIMEOUT_MS, self._on_timeout)
 
-    def _plan(self, link: Link, delay_ms: int, action: Callable[[Link, int], None]) -> None:
-        link.retry += 1
-        self.scheduler.after(delay_ms, partial(action, link, link.retry))
+    def _set_timer(self, link: Link, delay_ms: int, action: Callable[[Link, int], None]) -> None:
+        link.timer_generation += 1
+        self.scheduler.after(delay_ms, partial(action, link, link.timer_generation))
 
     def _is_path_open(self, link: Link) -> bool:
-        there, back = link, self.links[link.dst.node, link.src.node]
-        return there.cut is None and back.cut is None and link.dst.is_powered
+        forward, reverse = link, self.links[link.dst.node, link.src.node]
+        return forward.cut is None and reverse.cut is None and link.dst.is_powered
 
-    def _lost(self, link: Link, plan: int) -> None:
-        if plan != link.retry or not link.src.is_running:
+    def _on_connection_lost(self, link: Link, generation: int) -> None:
+        if generation != link.timer_generation or not link.src.is_running:
             return
         if not self._is_path_open(link):
-            self._plan(link, CONNECTION_TIMEOUT_MS, self._time_out)
+            self._set_timer(link, CONNECTION_TIMEOUT_MS, self._on_timeout)
             return
         if link.is_up:
             link.is_up = False
-            self._tell(link, LinkState.LOST)
-        self._plan(link, RECONNECT_MS // 4, self._connect)
+            self._notify(link, LinkState.LOST)
+        self._set_timer(link, RECONNECT_MS // 4, self._connect)
 
-    def _time_out(self, link: Link, plan: int) -> None:
-        if plan != link.retry or not link.src.is_running:
+    def _on_timeout(self, link: Link, generation: int) -> None:
+        if generation != link.timer_generation or not link.src.is_running:
             return
         if self._is_path_open(link) and link.dst.is_running and link.dst.incarnation == link.dst_incarnation:
             return  # The link healed before the timeout, so the connection survives.
         if link.is_up:
             link.is_up = False
-            self._tell(link, LinkState.LOST)
-        self._plan(link, RECONNECT_MS, self._connect)
+            self._notify(link, LinkState.LOST)
+        self._set_timer(link, RECONNECT_MS, self._connect)
 
-    def _connect(self, link: Link, plan: int) -> None:
-        if plan != link.retry or link.is_up or not link.src.is_running:
+    def _connect(self, link: Link, generation: int) -> None:
+        if generation != link.timer_generation or link.is_up or not link.src.is_running:
             return
-        link.pause_ms = min(2 * link.pause_ms, RECONNECT_MS_MAX)
+        link.backoff_ms = min(2 * link.backoff_ms, RECONNECT_MS_MAX)
         if self._is_path_open(link):
             if not link.dst.is_running:
-                self._tell(link, LinkState.REFUSED)
-            elif not link.dst.is_frozen and link.dst.welcomes(link.src):
+                self._notify(link, LinkState.REFUSED)
+            elif not link.dst.is_paused and link.dst.accepts_peer(link.src):
                 link.is_up = True
                 link.dst_incarnation = link.dst.incarnation
-                self._tell(link, LinkState.UP)
+                self._notify(link, LinkState.UP)
                 return
-        self._plan(link, link.pause_ms, self._connect)
+        self._set_timer(link, link.backoff_ms, self._connect)
 
-    def _tell(self, link: Link, state: LinkState) -> None:
+    def _notify(self, link: Link, state: LinkState) -> None:
         if self.on_trace is not None:
             self.on_trace(f"{link.src.node}->{link.dst.node} link {state.value}")
-        link.src.link_changed(link.dst.node, state)
+        link.src.on_link_changed(link.dst.node, state)

@@ -8,15 +8,15 @@ import msgspec
 
 from paxos_twisted.common.limits import Limits
 from paxos_twisted.common.stdio import OutputError
-from paxos_twisted_lab.simulator.adapters import SUBJECTS
-from paxos_twisted_lab.simulator.applications import Habits
-from paxos_twisted_lab.simulator.cluster import Cluster, describe, stream_of
-from paxos_twisted_lab.simulator.invariants import Violation
-from paxos_twisted_lab.simulator.reduced_limits import SMALL
-from paxos_twisted_lab.simulator.swarm import Run
+from paxos_twisted_lab.simulator.adapters import ADAPTERS
+from paxos_twisted_lab.simulator.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.cluster import SimCluster, describe, make_rng
+from paxos_twisted_lab.simulator.invariants import InvariantError
+from paxos_twisted_lab.simulator.reduced_limits import REDUCED_LIMITS
+from paxos_twisted_lab.simulator.swarm import RunResult
 from paxos_twisted_lab.simulator.trace import Trace
 
-Story = Callable[["Stage"], None]
+Script = Callable[["Harness"], None]
 
 
 class Scenario(msgspec.Struct, frozen=True):
@@ -24,9 +24,9 @@ class Scenario(msgspec.Struct, frozen=True):
 
     number: int
     name: str
-    must_hold: str
+    properties: str
     """A summary of the properties under test. The general invariants are always checked as well."""
-    story: Story
+    script: Script
     limits: Limits
     engine: str = "multipaxos"
     application: str = "bank"
@@ -38,34 +38,36 @@ SCENARIOS: dict[str, Scenario] = {}
 def scenario(
     number: int,
     name: str,
-    must_hold: str,
-    limits: Limits = SMALL,
+    properties: str,
+    limits: Limits = REDUCED_LIMITS,
     *,
     engine: str = "multipaxos",
     application: str = "bank",
-) -> Callable[[Story], Story]:
+) -> Callable[[Script], Script]:
     """Return a decorator that registers a script as a scenario."""
 
-    def register(story: Story) -> Story:
-        SCENARIOS[name] = Scenario(number, name, must_hold, story, limits, engine, application)
-        return story
+    def register(script: Script) -> Script:
+        SCENARIOS[name] = Scenario(number, name, properties, script, limits, engine, application)
+        return script
 
     return register
 
 
-class Stage:
+class Harness:
     """The context of a scenario script, which creates the cluster and provides assertions."""
 
     def __init__(self, seed: int | str, trace: Trace | None, scenario: Scenario) -> None:
         self.seed = seed
         self.scenario = scenario
         self.trace = trace
-        self.cluster: Cluster | None = None
-        self.told: list[str] = []
+        self.cluster: SimCluster | None = None
+        self.notes: list[str] = []
         """Human-readable notes about what the run demonstrated."""
-        self.rng = stream_of(seed, "story")
+        self.rng = make_rng(seed, "story")
 
-    def make(self, nodes: int, *, changes: dict[str, Any] | None = None, waits: bool = True, **options: Any) -> Cluster:
+    def start_cluster(
+        self, nodes: int, *, overrides: dict[str, Any] | None = None, wait: bool = True, **options: Any
+    ) -> SimCluster:
         """Create and start the scenario's cluster.
 
         Args:
@@ -74,66 +76,66 @@ class Stage:
             wait: Whether to run until the cluster can serve clients.
             **options: Further arguments for `SimCluster`.
         """
-        subject = SUBJECTS[self.scenario.engine]
-        cluster = Cluster(
+        adapter = ADAPTERS[self.scenario.engine]
+        cluster = SimCluster(
             self.seed,
             nodes=nodes,
             engine=self.scenario.engine,
             application=self.scenario.application,
             limits=self.scenario.limits,
-            settings=msgspec.structs.replace(subject.settings, **(changes or {})),
+            settings=msgspec.structs.replace(adapter.settings, **(overrides or {})),
             trace=self.trace,
             **options,
         )
         self.cluster = cluster
         cluster.start()
-        if not waits:
+        if not wait:
             return cluster
-        cluster.run_until(cluster.serves, 5000, "all nodes have met, and serve")
+        cluster.run_until(cluster.is_serving, 5000, "the cluster is serving")
         return cluster
 
-    def check(self, holds: bool, text: str) -> None:
+    def check(self, condition: bool, text: str) -> None:
         """Assert a scenario-specific condition.
 
         Raises:
             InvariantError: The condition is false.
         """
-        if not holds:
-            where = describe(self.cluster) if self.cluster is not None else ""
-            raise Violation(f"STORY: {text}. {where}")
+        if not condition:
+            cluster_state = describe(self.cluster) if self.cluster is not None else ""
+            raise InvariantError(f"STORY: expected that {text}. {cluster_state}")
 
-    def tell(self, text: str) -> None:
+    def add_note(self, text: str) -> None:
         """Add a note to the output of `paxossim scenario`."""
-        self.told.append(text)
+        self.notes.append(text)
 
-    def progress(self, cluster: Cluster, requests: int = 5, bound_ms: int | None = None) -> int:
+    def wait_for_replies(self, cluster: SimCluster, requests: int = 5, timeout_ms: int | None = None) -> int:
         """Run until `requests` more requests succeed, and return the elapsed virtual milliseconds."""
-        goal = cluster.answered() + requests
+        target = cluster.count_replies() + requests
         return cluster.run_until(
-            lambda: cluster.answered() >= goal,
-            bound_ms or cluster.liveness_ms(),
-            f"{requests} more requests are answered",
+            lambda: cluster.count_replies() >= target,
+            timeout_ms or cluster.liveness_timeout_ms(),
+            f"{requests} more requests succeed",
         )
 
 
-LOAD = Habits(requests=100_000, think_ms=60, accounts=6)
+LOAD = WorkloadProfile(requests=100_000, think_ms=60, accounts=6)
 """A workload that lasts until the scenario ends."""
 
-PIPELINED = Habits(requests=100_000, think_ms=60, accounts=6, outstanding=8)
+PIPELINED = WorkloadProfile(requests=100_000, think_ms=60, accounts=6, outstanding=8)
 
 
-def run_scenario(one: Scenario, seed: int | str, trace: Trace | None = None) -> Run:
+def run_scenario(definition: Scenario, seed: int | str, trace: Trace | None = None) -> RunResult:
     """Run a scenario with one seed, and return the result, including any failure."""
-    stage = Stage(f"{one.name}/{seed}", trace, one)
-    run = Run(seed if isinstance(seed, int) else 0)
+    harness = Harness(f"{definition.name}/{seed}", trace, definition)
+    run = RunResult(seed if isinstance(seed, int) else 0)
     try:
-        one.story(stage)
+        definition.script(harness)
     except OutputError:  # The trace output was closed.
         raise
     except Exception as error:  # Report any exception as a failure of this run.
-        run.error = str(error) if isinstance(error, Violation) else f"CRASH: {error!r}"
-        run.where = traceback.format_exc()
-    cluster = stage.cluster
+        run.error = str(error) if isinstance(error, InvariantError) else f"CRASH: {error!r}"
+        run.traceback = traceback.format_exc()
+    cluster = harness.cluster
     if cluster is not None:
         run.nodes = len(cluster.ids)
         run.slots = len(cluster.model.results)
@@ -142,5 +144,5 @@ def run_scenario(one: Scenario, seed: int | str, trace: Trace | None = None) -> 
         run.virtual_ms = cluster.scheduler.now_ms
     if trace is not None:
         run.tail = tuple(trace.tail)
-    run.told = tuple(stage.told)
+    run.notes = tuple(harness.notes)
     return run

@@ -8,7 +8,7 @@ from typing import Any
 
 Action = Callable[[], object]
 
-WALL_MS = 1_700_000_000_000
+START_UNIX_MS = 1_700_000_000_000
 """The simulated Unix time at the start of a run, in milliseconds."""
 
 
@@ -32,30 +32,30 @@ class Timer:
 class Scheduler:
     """An event queue ordered by virtual time, with ties broken in scheduling order."""
 
-    __slots__ = ("_heap", "_order", "events", "now_ms")
+    __slots__ = ("_heap", "_sequence", "events", "now_ms")
 
     def __init__(self) -> None:
         self.now_ms = 0
         self.events = 0
         """The number of actions run so far, which is used to bound the work of a run."""
         self._heap: list[tuple[int, int, Timer | Action]] = []
-        self._order = 0
+        self._sequence = 0
 
     def at(self, time_ms: int, action: Action) -> None:
         """Schedule `action` at `time_ms`, or at the end of the current millisecond if that time has passed."""
-        self._order += 1
-        heapq.heappush(self._heap, (time_ms if time_ms > self.now_ms else self.now_ms, self._order, action))
+        self._sequence += 1
+        heapq.heappush(self._heap, (time_ms if time_ms > self.now_ms else self.now_ms, self._sequence, action))
 
     def after(self, delay_ms: int, action: Action) -> None:
         """Schedule `action` to run in `delay_ms`."""
-        self._order += 1
-        heapq.heappush(self._heap, (self.now_ms + delay_ms, self._order, action))
+        self._sequence += 1
+        heapq.heappush(self._heap, (self.now_ms + delay_ms, self._sequence, action))
 
-    def timer(self, delay_ms: int, action: Action) -> Timer:
+    def start_timer(self, delay_ms: int, action: Action) -> Timer:
         """Schedule `action` to run in `delay_ms`, and return a timer that can cancel it."""
         timer = Timer(action)
-        self._order += 1
-        heapq.heappush(self._heap, (self.now_ms + delay_ms, self._order, timer))
+        self._sequence += 1
+        heapq.heappush(self._heap, (self.now_ms + delay_ms, self._sequence, timer))
         return timer
 
     def step(self, until_ms: int) -> bool:
@@ -65,7 +65,7 @@ class Scheduler:
             self.now_ms = max(self.now_ms, until_ms)
             return False
         self.now_ms, _, item = heapq.heappop(heap)
-        action = _taken(item) if isinstance(item, Timer) else item
+        action = _pop_action(item) if isinstance(item, Timer) else item
         if action is not None:
             self.events += 1
             action()
@@ -76,7 +76,7 @@ class Scheduler:
         heap = self._heap
         while heap and heap[0][0] <= until_ms:
             self.now_ms, _, item = heapq.heappop(heap)
-            action = _taken(item) if isinstance(item, Timer) else item
+            action = _pop_action(item) if isinstance(item, Timer) else item
             if action is not None:
                 if self.events >= events_max:
                     return
@@ -85,7 +85,7 @@ class Scheduler:
         self.now_ms = max(self.now_ms, until_ms)
 
 
-def _taken(timer: Timer) -> Action | None:
+def _pop_action(timer: Timer) -> Action | None:
     action, timer.action = timer.action, None
     return action
 
@@ -109,10 +109,10 @@ class VirtualClock:
 
         If the call fired early, a caller that waits for the remaining time would loop without advancing the clock.
         """
-        return self._scheduler.timer(ceil(delay * 1000), partial(callable, *args) if args else callable)
+        return self._scheduler.start_timer(ceil(delay * 1000), partial(callable, *args) if args else callable)
 
 
-class MachineClock:
+class HostClock:
     """A host's monotonic clock, which starts at `start_ms` and can drift, and its wall clock, which can be skewed."""
 
     def __init__(self, scheduler: Scheduler, start_ms: float) -> None:
@@ -121,22 +121,22 @@ class MachineClock:
         self.wall_skew_ms = 0
         """The offset of the wall clock from the true time."""
         self._scheduler = scheduler
-        self._shown_ms = start_ms
-        self._set_ms = 0
+        self._base_local_ms = start_ms
+        self._base_virtual_ms = 0
 
     def set_rate(self, rate: float) -> None:
         """Change the speed of the monotonic clock without making it jump."""
-        self._shown_ms = self.local_ms()
-        self._set_ms = self._scheduler.now_ms
+        self._base_local_ms = self.local_ms()
+        self._base_virtual_ms = self._scheduler.now_ms
         self.rate = rate
 
     def local_ms(self) -> float:
         """Return the host's monotonic time in milliseconds."""
-        return self._shown_ms + (self._scheduler.now_ms - self._set_ms) * self.rate
+        return self._base_local_ms + (self._scheduler.now_ms - self._base_virtual_ms) * self.rate
 
     def true_ms(self) -> int:
         """Return the true Unix time in milliseconds."""
-        return WALL_MS + self._scheduler.now_ms
+        return START_UNIX_MS + self._scheduler.now_ms
 
     def wall_ms(self) -> int:
         """Return the host's Unix time in milliseconds, including its skew."""

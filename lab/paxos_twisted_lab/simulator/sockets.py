@@ -10,12 +10,12 @@ from twisted.internet.defer import Deferred
 from twisted.internet.error import ConnectionAborted, ConnectionDone, ConnectionLost, ConnectionRefusedError
 from twisted.python.failure import Failure
 
-from paxos_twisted.common.principal import Who
+from paxos_twisted.common.principal import Principal
 from paxos_twisted_lab.simulator.scheduler import Action, Scheduler
 
 LATENCY_MS: Final = (1, 3)
 
-RETRY_MS: Final = 200
+RETRANSMIT_MS: Final = 200
 """The retransmission interval for lost packets."""
 
 
@@ -25,23 +25,23 @@ class Host(Protocol):
     is_running: bool
     """Whether a process is listening. It may be paused."""
 
-    def accept(self, socket: "Socket") -> None:
+    def accept(self, socket: "SimSocket") -> None:
         """Attach a protocol to a new connection."""
         ...
 
-    def hand_over(self, action: Action) -> None:
+    def dispatch(self, action: Action) -> None:
         """Run `action` in the process, deferring it while the process is paused."""
         ...
 
 
-def _failure(reason: type[Exception]) -> Failure:
+def _make_failure(reason: type[Exception]) -> Failure:
     return Failure(reason())  # type: ignore[no-untyped-call]
 
 
-class Line:
+class Pipe:
     """One direction of a connection. While it is cut, packets are retransmitted until they get through."""
 
-    __slots__ = ("_due_ms", "_is_cut", "_is_stuck", "_late", "_packets", "_rand", "_scheduler")
+    __slots__ = ("_blocked_count", "_due_ms", "_is_blocked", "_is_cut", "_packets", "_rand", "_scheduler")
 
     def __init__(self, scheduler: Scheduler, rng: random.Random, is_cut: Callable[[], bool]) -> None:
         self._scheduler = scheduler
@@ -49,42 +49,42 @@ class Line:
         self._is_cut = is_cut
         self._packets: deque[Action] = deque()
         self._due_ms = 0  # Arrival time of the latest packet.
-        self._is_stuck = False  # Whether the oldest packet awaits retransmission.
-        self._late = 0  # Packets that are due but blocked, including the oldest.
+        self._is_blocked = False  # Whether the oldest packet awaits retransmission.
+        self._blocked_count = 0  # Packets that are due but blocked, including the oldest.
 
     def send(self, arrival: Action) -> None:
         """Schedule a packet's arrival after that of all earlier packets."""
         low, high = LATENCY_MS
         self._due_ms = max(self._due_ms, self._scheduler.now_ms + low + int(self._rand() * (high - low + 1)))
         self._packets.append(arrival)
-        self._scheduler.at(self._due_ms, self._arrive)
+        self._scheduler.at(self._due_ms, self._deliver)
 
-    def _arrive(self) -> None:
-        if self._is_stuck:
-            self._late += 1
+    def _deliver(self) -> None:
+        if self._is_blocked:
+            self._blocked_count += 1
         elif self._is_cut():
-            self._is_stuck, self._late = True, 1
-            self._scheduler.after(RETRY_MS, self._again)
+            self._is_blocked, self._blocked_count = True, 1
+            self._scheduler.after(RETRANSMIT_MS, self._retransmit)
         else:
             self._packets.popleft()()
 
-    def _again(self) -> None:
+    def _retransmit(self) -> None:
         if self._is_cut():
-            self._scheduler.after(RETRY_MS, self._again)
+            self._scheduler.after(RETRANSMIT_MS, self._retransmit)
             return
-        self._is_stuck = False
-        for _ in range(self._late):
+        self._is_blocked = False
+        for _ in range(self._blocked_count):
             self._packets.popleft()()
 
 
-class Socket:
+class SimSocket:
     """One end of a connection, implementing a subset of `ITCPTransport` and `IPushProducer`."""
 
-    other: "Socket"
+    peer: "SimSocket"
     protocol: Any
 
     def __init__(
-        self, scheduler: Scheduler, line: Line, run: Callable[[Action], object], note: Callable[[bytes], None]
+        self, scheduler: Scheduler, pipe: Pipe, dispatch: Callable[[Action], object], on_send: Callable[[bytes], None]
     ) -> None:
         """Create an open socket.
 
@@ -95,12 +95,12 @@ class Socket:
             on_send: Receives all data that is written.
         """
         self.is_open = True
-        self.who: Who | None = None
+        self.principal: Principal | None = None
         """The authenticated peer, standing in for a TLS client certificate."""
         self._scheduler = scheduler
-        self._line = line
-        self._run = run
-        self._note = note
+        self._pipe = pipe
+        self._dispatch = dispatch
+        self._on_send = on_send
         self._is_reading = True
         self._unread: deque[Action] = deque()
 
@@ -108,20 +108,20 @@ class Socket:
 
     def write(self, data: bytes) -> None:
         if self.is_open:
-            self._note(data)
-            self._line.send(partial(self.other.on_data, data))
+            self._on_send(data)
+            self._pipe.send(partial(self.peer.on_data, data))
 
     def loseConnection(self) -> None:
         """Close the connection after the data already written."""
-        self._close(self.other.on_end, ConnectionDone)
+        self._close(self.peer.on_eof, ConnectionDone)
 
     def abortConnection(self) -> None:
         """Reset the connection."""
-        self._close(self.other.on_reset, ConnectionAborted)
+        self._close(self.peer.on_reset, ConnectionAborted)
 
     def loseWriteConnection(self) -> None:
         """Half-close the connection, and keep reading."""
-        self._line.send(self.other.on_end)
+        self._pipe.send(self.peer.on_eof)
 
     def pauseProducing(self) -> None:
         """Stop reading, and buffer incoming data."""
@@ -130,7 +130,7 @@ class Socket:
     def resumeProducing(self) -> None:
         """Resume reading, starting with the buffered data."""
         self._is_reading = True
-        self._scheduler.after(0, self._catch_up)
+        self._scheduler.after(0, self._drain_unread)
 
     def getPeer(self) -> None:
         """Return None, because simulated sockets have no address."""
@@ -149,56 +149,58 @@ class Socket:
 
     # Simulation events
 
-    def vanish(self, *, is_told: bool) -> None:
+    def abandon(self, *, notify_peer: bool) -> None:
         """Close the socket without notifying its protocol, as when the process exits."""
         if self.is_open:
             self.is_open = False
-            if is_told:
-                self._line.send(self.other.on_end)
+            if notify_peer:
+                self._pipe.send(self.peer.on_eof)
 
     def on_data(self, data: bytes) -> None:
         """Deliver incoming data, or send a reset if the socket is closed."""
         if self.is_open:
-            self._read(partial(self._take, data))
+            self._read(partial(self._receive, data))
         else:
-            self._line.send(self.other.on_reset)  # A rebooted host does the same.
+            self._pipe.send(self.peer.on_reset)  # A rebooted host does the same.
 
-    def on_end(self) -> None:
+    def on_eof(self) -> None:
         """Handle an orderly close by the peer."""
-        self._read(partial(self._end, ConnectionDone))
+        self._read(partial(self._on_peer_closed, ConnectionDone))
 
     def on_reset(self) -> None:
         """Handle a connection reset."""
-        self._run(partial(self._end, ConnectionLost))
+        self._dispatch(partial(self._on_peer_closed, ConnectionLost))
 
     def _read(self, action: Action) -> None:
         if self._is_reading and not self._unread:
-            self._run(action)
+            self._dispatch(action)
         else:
             self._unread.append(action)
 
-    def _catch_up(self) -> None:
+    def _drain_unread(self) -> None:
         while self._is_reading and self._unread:
-            self._run(self._unread.popleft())
+            self._dispatch(self._unread.popleft())
 
-    def _take(self, data: bytes) -> None:
+    def _receive(self, data: bytes) -> None:
         if self.is_open:
             self.protocol.dataReceived(data)
 
-    def _close(self, tell: Action, reason: type[Exception]) -> None:
+    def _close(self, notify: Action, reason: type[Exception]) -> None:
         if self.is_open:
             self.is_open = False
-            self._line.send(tell)
-            self._scheduler.after(0, lambda: self._run(lambda: self.protocol.connectionLost(_failure(reason))))
+            self._pipe.send(notify)
+            self._scheduler.after(
+                0, lambda: self._dispatch(lambda: self.protocol.connectionLost(_make_failure(reason)))
+            )
 
-    def _end(self, reason: type[Exception]) -> None:
+    def _on_peer_closed(self, reason: type[Exception]) -> None:
         if self.is_open:
             self.is_open = False
-            self._line.send(self.other.on_end)  # The peer may have only half-closed.
-            self.protocol.connectionLost(_failure(reason))
+            self._pipe.send(self.peer.on_eof)  # The peer may have only half-closed.
+            self.protocol.connectionLost(_make_failure(reason))
 
 
-class Endpoint:
+class SimEndpoint:
     """An `IStreamClientEndpoint` that connects a simulated client to a node."""
 
     def __init__(
@@ -208,43 +210,45 @@ class Endpoint:
         host: Host,
         *,
         is_cut: Callable[[], bool],
-        is_cut_back: Callable[[], bool],
-        note: Callable[[str, bytes], None] = lambda way, data: None,
-        who: Who | None = None,
+        is_reverse_cut: Callable[[], bool],
+        on_send: Callable[[str, bytes], None] = lambda direction, data: None,
+        principal: Principal | None = None,
     ) -> None:
         """Create an endpoint. `on_send` receives all data with its direction: "->" to the node or "<-" from it."""
         self._scheduler = scheduler
         self._rng = rng
         self._host = host
         self._is_cut = is_cut
-        self._is_cut_back = is_cut_back
-        self._note = note
-        self._who = who
+        self._is_reverse_cut = is_reverse_cut
+        self._on_send = on_send
+        self._principal = principal
 
     def connect(self, protocolFactory: Any) -> Deferred[Any]:
         """Connect, and return a cancelable Deferred that fires with the protocol."""
-        done: Deferred[Any] = Deferred()
-        there = Line(self._scheduler, self._rng, self._is_cut)
-        back = Line(self._scheduler, self._rng, self._is_cut_back)
+        connected: Deferred[Any] = Deferred()
+        outbound = Pipe(self._scheduler, self._rng, self._is_cut)
+        inbound = Pipe(self._scheduler, self._rng, self._is_reverse_cut)
 
-        def knock() -> None:
+        def on_syn() -> None:
             if not self._host.is_running:
-                back.send(lambda: None if done.called else done.errback(_failure(ConnectionRefusedError)))
+                inbound.send(
+                    lambda: None if connected.called else connected.errback(_make_failure(ConnectionRefusedError))
+                )
                 return
-            far = Socket(self._scheduler, back, self._host.hand_over, partial(self._note, "<-"))
-            near = Socket(self._scheduler, there, lambda action: action(), partial(self._note, "->"))
-            far.other, near.other = near, far
-            far.who = self._who
-            self._host.accept(far)
-            back.send(partial(made, near))
+            server_socket = SimSocket(self._scheduler, inbound, self._host.dispatch, partial(self._on_send, "<-"))
+            client_socket = SimSocket(self._scheduler, outbound, lambda action: action(), partial(self._on_send, "->"))
+            server_socket.peer, client_socket.peer = client_socket, server_socket
+            server_socket.principal = self._principal
+            self._host.accept(server_socket)
+            inbound.send(partial(on_established, client_socket))
 
-        def made(near: Socket) -> None:
-            if done.called:  # The attempt was canceled.
-                near.vanish(is_told=True)
+        def on_established(client_socket: SimSocket) -> None:
+            if connected.called:  # The attempt was canceled.
+                client_socket.abandon(notify_peer=True)
                 return
-            near.protocol = protocolFactory.buildProtocol(None)
-            near.protocol.makeConnection(near)
-            done.callback(near.protocol)
+            client_socket.protocol = protocolFactory.buildProtocol(None)
+            client_socket.protocol.makeConnection(client_socket)
+            connected.callback(client_socket.protocol)
 
-        there.send(knock)
-        return done
+        outbound.send(on_syn)
+        return connected

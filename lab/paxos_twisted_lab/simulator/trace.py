@@ -5,7 +5,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from paxos_twisted.observability.trace_types import Line
+from paxos_twisted.observability.trace_types import TraceLine
 
 if TYPE_CHECKING:
     from paxos_twisted_lab.simulator.recorder import Recorder
@@ -16,10 +16,10 @@ class Trace:
 
     def __init__(
         self,
-        kept_max: int = 200,
+        tail_length: int = 200,
         listener: Callable[[str], None] | None = None,
-        tell: Callable[[Line], object] | None = None,
-        film: "Recorder | None" = None,
+        on_line: Callable[[TraceLine], object] | None = None,
+        recorder: "Recorder | None" = None,
     ) -> None:
         """Create an empty trace.
 
@@ -29,13 +29,13 @@ class Trace:
             on_line: Receives the human-readable message trace.
             recorder: Records the run for replay. It takes precedence over `on_line`.
         """
-        self.tail: deque[str] = deque(maxlen=kept_max)
+        self.tail: deque[str] = deque(maxlen=tail_length)
         """The most recent lines, for failure reports."""
         self.lines = 0
         self._hash = hashlib.sha256()
         self._listener = listener
-        self.tell = tell
-        self.film = film
+        self.on_line = on_line
+        self.recorder = recorder
 
     def add(self, now_ms: int, line: str) -> None:
         """Record `line` at virtual time `now_ms`."""

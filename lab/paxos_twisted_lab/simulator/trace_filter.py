@@ -8,8 +8,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from paxos_twisted.observability.recording import Film, Message
-from paxos_twisted.observability.trace_types import CHANGE, DECIDED, FAULT, READ, Line
+from paxos_twisted.observability.recording import RecordedMessage, Recording
+from paxos_twisted.observability.trace_types import CHANGE, DECIDED, FAULT, READ, TraceLine
 
 STEPS_MAX: Final = 24
 """People do not read more. A film tells each in one sentence, after two that begin it and before four that end it."""
@@ -45,13 +45,13 @@ RIGHTS: Final = re.compile(r"is asked to (give|remove|log out) ")
 LEAVES: Final = re.compile(r"^stops: .* the members are")
 
 
-def slots_in(error: str) -> list[str]:
+def extract_slots(error: str) -> list[str]:
     """The slots or instances that an error is about."""
     places = re.findall(r"slot (\d+)|instance \((\d+, \d+)\)", error.partition(" [")[0])
     return [slot or instance.replace(", ", ".") for slot, instance in places]
 
 
-def listed(nodes: Iterable[int]) -> str:
+def format_nodes(nodes: Iterable[int]) -> str:
     """As in "nodes 1, 2 and 3"."""
     *first, last = map(str, sorted(nodes))
     return f"nodes {', '.join(first)} and {last}" if first else f"node {last}"
@@ -71,39 +71,39 @@ def narrowed(text: str, proposals: Sequence[tuple[int, int, str]]) -> str:
     return text
 
 
-def explaining(lines: Sequence[Line], film: Film, error: str) -> list[Line]:
+def select_relevant_lines(lines: Sequence[TraceLine], recording: Recording, error: str) -> list[TraceLine]:
     """What is done to the nodes, who leads, and what they say of the slots that go wrong, or else of the rounds."""
-    slots = slots_in(error)
+    slots = extract_slots(error)
     rounds = {
         one for found in re.findall(r"round (\d+)|from (\d+) to (-?\d+)", error.partition(" [")[0]) for one in found
     }
 
-    def is_topic(line: Line) -> bool:
+    def is_topic(line: TraceLine) -> bool:
         if line.kind == READ:
             return any(name in error for name in line.clients)
         if slots:
-            return any(map(line.is_about, slots))
+            return any(map(line.covers_slot, slots))
         if rounds:
             return not rounds.isdisjoint(ROUND.findall(line.text))
-        return line.is_open or (not error.startswith(("LIV", "STORY")) and line in lines[-LAST:])
+        return line.is_open_ended or (not error.startswith(("LIV", "STORY")) and line in lines[-LAST:])
 
-    def is_frame(line: Line) -> bool:
+    def is_frame(line: TraceLine) -> bool:
         return line.kind in (FAULT, CHANGE, *TURNS) or line.text.startswith("leads")
 
     if error.startswith("LIN"):  # it is found when the run has long gone on
         ends = [at for kind in (READ, DECIDED) for at, line in enumerate(lines) if line.kind == kind and is_topic(line)]
         lines = lines[: ends[0] + 1] if ends else lines
-    if film.engine == "multipaxos" and error.startswith("AGR") and slots:
-        lines = sorted([*_untold_votes(lines, film, slots[0]), *lines], key=lambda line: line.time_ns)
-    chosen = _with_fates((line for line in _with_leavers(lines) if is_topic(line) or is_frame(line)), film)
+    if recording.engine == "multipaxos" and error.startswith("AGR") and slots:
+        lines = sorted([*_untold_votes(lines, recording, slots[0]), *lines], key=lambda line: line.time_ns)
+    chosen = _with_fates((line for line in _with_leavers(lines) if is_topic(line) or is_frame(line)), recording)
     told = list(_once(_with_whole_cuts(chosen), is_about_rounds=bool(rounds) and not slots))
     told = list(_without_echoes(_leaders_first(_without_what_passes(told, error, is_topic)), error))
-    steps = steps_of(next(same) for _, same in groupby(told, lambda line: (line.node, line.to, line.text)))
-    begin = next((at for at, (line, *_) in enumerate(steps) if slots and is_topic(line) and not line.is_open), 0)
+    steps = group_steps(next(same) for _, same in groupby(told, lambda line: (line.node, line.to, line.text)))
+    begin = next((at for at, (line, *_) in enumerate(steps) if slots and is_topic(line) and not line.is_open_ended), 0)
 
     def weight(at: int) -> tuple[int, int]:
         line = steps[at][0]
-        if is_topic(line) and not line.is_open:
+        if is_topic(line) and not line.is_open_ended:
             return 3, at
         if CUT.match(line.text):  # a message that is lost says so itself
             return -1, at
@@ -116,9 +116,9 @@ def explaining(lines: Sequence[Line], film: Film, error: str) -> list[Line]:
     return told
 
 
-def steps_of(lines: Iterable[Line]) -> list[list[Line]]:
+def group_steps(lines: Iterable[TraceLine]) -> list[list[TraceLine]]:
     """What several nodes do one after the other is one step."""
-    steps: list[list[Line]] = []
+    steps: list[list[TraceLine]] = []
     for line in lines:
         step = steps[-1] if steps else []
         if step and all((one.to, one.text) == (line.to, line.text) and one.node != line.node for one in step):
@@ -128,20 +128,22 @@ def steps_of(lines: Iterable[Line]) -> list[list[Line]]:
     return steps
 
 
-def _without_what_passes(lines: Sequence[Line], error: str, is_topic: Callable[[Line], bool]) -> Iterator[Line]:
+def _without_what_passes(
+    lines: Sequence[TraceLine], error: str, is_topic: Callable[[TraceLine], bool]
+) -> Iterator[TraceLine]:
     """Without phase 1 where it only makes a leader, and without what is over before the story begins."""
-    begin = next((at for at, line in enumerate(lines) if is_topic(line) and not line.is_open), len(lines))
+    begin = next((at for at, line in enumerate(lines) if is_topic(line) and not line.is_open_ended), len(lines))
     leads = [at for at in range(begin) if lines[at].text.startswith("leads")]
     old = min(leads[-2:], default=0)  # the leader before the one with whom the story begins
-    late = [at for at in range(begin) if lines[at].is_open and lines[at].text.endswith("ms later.")]
+    late = [at for at in range(begin) if lines[at].is_open_ended and lines[at].text.endswith("ms later.")]
     is_about_words = error.startswith(("ONE", "PRO"))  # a node goes back on something that it has said long ago
     for at, line in enumerate(lines):
         later = [one for one in lines[at:begin] if one.node == line.node]
-        if line.is_open:
+        if line.is_open_ended:
             is_needed = error.startswith(("AGR", "LIV")) or (error.startswith("LIN") and "have voted" in line.text)
             is_over = bool(leads) and (at < old or ROUND.findall(line.text)[:1] == ROUND.findall(lines[old].text))
             is_told = is_about_words or (is_needed and (not is_over or at in late[-1:]))
-        elif is_about_words or at >= begin or not slots_in(error):
+        elif is_about_words or at >= begin or not extract_slots(error):
             is_told = True
         elif line.kind == FAULT:
             is_told = not any(one.kind == FAULT and BACK.search(one.text) for one in later)
@@ -153,9 +155,9 @@ def _without_what_passes(lines: Sequence[Line], error: str, is_topic: Callable[[
             yield line
 
 
-def _leaders_first(lines: Iterable[Line]) -> list[Line]:
+def _leaders_first(lines: Iterable[TraceLine]) -> list[TraceLine]:
     """A new leader asks for votes before it says that it leads. People expect it the other way round."""
-    told: list[Line] = []
+    told: list[TraceLine] = []
     for line in lines:
         at = len(told)
         while at and line.text.startswith("leads") and (told[at - 1].kind, told[at - 1].node) == ("Accept", line.node):
@@ -164,7 +166,7 @@ def _leaders_first(lines: Iterable[Line]) -> list[Line]:
     return told
 
 
-def _with_leavers(lines: Sequence[Line]) -> Iterator[Line]:
+def _with_leavers(lines: Sequence[TraceLine]) -> Iterator[TraceLine]:
     """A node that is no member any more is shut out like one that has lost its disk. One sentence tells that."""
     leavers = {line.node for line in lines if LEAVES.match(line.text)}
     for line in lines:
@@ -176,7 +178,7 @@ def _with_leavers(lines: Sequence[Line]) -> Iterator[Line]:
             yield line
 
 
-def _without_echoes(lines: Sequence[Line], error: str) -> Iterator[Line]:
+def _without_echoes(lines: Sequence[TraceLine], error: str) -> Iterator[TraceLine]:
     """One node that applies a slot stands for all, unless they differ. And what goes on and on is told a few times."""
     said: Counter[object] = Counter()
     gist: object
@@ -194,33 +196,33 @@ def _without_echoes(lines: Sequence[Line], error: str) -> Iterator[Line]:
             yield line
 
 
-def _untold_votes(lines: Sequence[Line], film: Film, slot: str) -> Iterator[Line]:
+def _untold_votes(lines: Sequence[TraceLine], recording: Recording, slot: str) -> Iterator[TraceLine]:
     """The votes in a slot of which no Learn tells: that of a proposer, or one for a dead node. They count, too."""
-    learns = [line for line in lines if line.kind == "Learn" and line.is_about(slot)]
-    for vote in film.votes:
+    learns = [line for line in lines if line.kind == "Learn" and line.covers_slot(slot)]
+    for vote in recording.votes:
         is_told = any(line.node == vote.node and f"round {vote.rnd}." in line.text for line in learns)
         if not is_told and vote.slot <= int(slot) < vote.slot + vote.count:
             text = f"votes in slot {slot}, round {vote.rnd}"
-            yield Line(vote.time_ms * 1_000_000, vote.node, "voted", text, slot=int(slot), count=1)
+            yield TraceLine(vote.time_ms * 1_000_000, vote.node, "voted", text, slot=int(slot), count=1)
 
 
-def _with_fates(lines: Iterable[Line], film: Film) -> Iterator[Line]:
+def _with_fates(lines: Iterable[TraceLine], recording: Recording) -> Iterator[TraceLine]:
     """Messages that do not arrive, or late, say so."""
-    sent: dict[tuple[int, int, str], list[Message]] = defaultdict(list)
-    for message in film.messages:
+    sent: dict[tuple[int, int, str], list[RecordedMessage]] = defaultdict(list)
+    for message in recording.messages:
         sent[message.sent_ms, message.src, message.text].append(message)
     for line in lines:
         copies = [one for one in sent[line.time_ms, line.node, line.text] if one.dst in line.to]
-        lost = {one.dst for one in copies if one.is_lost and one.sent_ms + LOST_MS <= film.end_ms}
+        lost = {one.dst for one in copies if one.is_lost and one.sent_ms + LOST_MS <= recording.end_ms}
         fate = ""
         if lost:
-            fate = " Nobody hears this." if len(lost) == len(line.to) else f" This does not reach {listed(lost)}."
-        elif (took_ms := min((one.took_ms for one in copies), default=0)) > LATE_MS:
+            fate = " Nobody hears this." if len(lost) == len(line.to) else f" This does not reach {format_nodes(lost)}."
+        elif (took_ms := min((one.latency_ms for one in copies), default=0)) > LATE_MS:
             fate = f" This arrives {took_ms} ms later."
         yield replace(line, text=line.text + fate)
 
 
-def _with_whole_cuts(lines: Iterable[Line]) -> Iterator[Line]:
+def _with_whole_cuts(lines: Iterable[TraceLine]) -> Iterator[TraceLine]:
     """One sentence for the links of a node that are cut, or mended, in one moment."""
     for (_, how), group in groupby(lines, lambda line: (line.time_ns, (link := LINK.match(line.text)) and link[0][:6])):
         if not how:
@@ -237,11 +239,11 @@ def _with_whole_cuts(lines: Iterable[Line]) -> Iterator[Line]:
                 for link, one in links.items()
                 if link[0] != node and not (is_mutual and link[1] == node and link[0] in peers)
             }
-            text = re.sub(r"node \d+", listed(peers), line.text)
+            text = re.sub(r"node \d+", format_nodes(peers), line.text)
             yield replace(line, text=text.replace("can no longer reach", "is cut off from") if is_mutual else text)
 
 
-def _once(lines: Iterable[Line], *, is_about_rounds: bool) -> Iterator[Line]:
+def _once(lines: Iterable[TraceLine], *, is_about_rounds: bool) -> Iterator[TraceLine]:
     """Without what a node repeats. Where only rounds matter, the first slot of a round stands for all."""
     said: dict[int, set[object]] = defaultdict(set)
     last: dict[int, str] = {}

@@ -27,7 +27,7 @@ from twisted.web.resource import Resource
 from twisted.web.server import Request, Site
 from twisted.web.websocket import WebSocketResource, WebSocketTransport
 
-from paxos_twisted.observability.recording import page_with
+from paxos_twisted.observability.recording import render_player
 
 SESSIONS_MAX: Final = 30
 """The maximum number of WebSocket connections across all views."""
@@ -35,14 +35,14 @@ SESSIONS_MAX: Final = 30
 MESSAGE_CHARACTERS_MAX: Final = 10_000
 """The maximum length of a message from the browser."""
 
-Tell = Callable[[Any], None]
+Send = Callable[[Any], None]
 """A function that sends a value to the browser as JSON."""
 
 
-class Session(Protocol):
+class ViewSession(Protocol):
     """The server-side state of one browser connection to a view."""
 
-    def hear(self, message: Any) -> None:
+    def on_message(self, message: Any) -> None:
         """Handle a decoded JSON message from the browser.
 
         Raises:
@@ -50,28 +50,28 @@ class Session(Protocol):
         """
         ...
 
-    def end(self) -> None:
+    def end_position(self) -> None:
         """Release the session's resources after the connection has closed."""
         ...
 
 
-Part = Callable[[Tell], Session]
+View = Callable[[Send], ViewSession]
 """A session factory. If it raises ValueError, the error text is sent to the browser and the connection is closed."""
 
 
-def make_page_site(parts: Mapping[str, Part], key: str) -> Site:
+def make_site(views: Mapping[str, View], key: str) -> Site:
     """Create the site that serves the application and the WebSocket endpoints of `views`."""
-    root = _Root(page_with({"parts": list(parts)}).encode())
-    door = _Door(key)
-    for name, part in parts.items():
-        root.putChild(name.encode(), _Way(door, part))  # type: ignore[arg-type]
+    root = _IndexResource(render_player({"views": list(views)}).encode())
+    access = _AccessCheck(key)
+    for name, view in views.items():
+        root.putChild(name.encode(), _ViewResource(access, view))  # type: ignore[arg-type]
     site = Site(root)
     site.noisy = site.displayTracebacks = False
     site.log = lambda request: None  # type: ignore[method-assign]
     return site
 
 
-class _Root(Resource):
+class _IndexResource(Resource):
     """The application's HTML page."""
 
     def __init__(self, page: bytes) -> None:
@@ -90,76 +90,76 @@ class _Root(Resource):
         return self._page
 
 
-class _Door:
+class _AccessCheck:
     """Enforcement of the same-origin check, the access key and the connection limit."""
 
     def __init__(self, key: str) -> None:
         self._key = key.encode()
-        self.inside = 0
+        self.connection_count = 0
 
-    def is_open(self, request: Request) -> bool:
+    def allows(self, request: Request) -> bool:
         """Return whether the request may open a WebSocket."""
         key = (request.args or {}).get(b"key", [b""])[0]
-        is_ours = request.getHeader(b"origin") == b"http://" + (request.getHeader(b"host") or b"")
-        return is_ours and secrets.compare_digest(key, self._key) and self.inside < SESSIONS_MAX
+        is_same_origin = request.getHeader(b"origin") == b"http://" + (request.getHeader(b"host") or b"")
+        return is_same_origin and secrets.compare_digest(key, self._key) and self.connection_count < SESSIONS_MAX
 
 
-class _Way(Resource):
+class _ViewResource(Resource):
     """The WebSocket endpoint of one view."""
 
     isLeaf = True
 
-    def __init__(self, door: _Door, part: Part) -> None:
+    def __init__(self, access: _AccessCheck, view: View) -> None:
         super().__init__()
-        self._door = door
-        self._part = part
+        self._access = access
+        self._view = view
         self._sockets = WebSocketResource(self)
 
     def render_GET(self, request: Request) -> bytes | int:
-        if not self._door.is_open(request):
+        if not self._access.allows(request):
             request.setResponseCode(FORBIDDEN)
-            return b"only the page of this server may connect, with the key in its address\n"
+            return b"access denied: wrong origin, wrong access key or too many connections\n"
         return self._sockets.render_GET(request)
 
-    def buildProtocol(self, request: Request) -> "_Visit":
-        return _Visit(self._door, self._part)
+    def buildProtocol(self, request: Request) -> "_ViewProtocol":
+        return _ViewProtocol(self._access, self._view)
 
 
-class _Visit:
+class _ViewProtocol:
     """A WebSocket protocol that connects the browser to a view session."""
 
     _log = Logger()
-    _session: Session | None = None
+    _session: ViewSession | None = None
     _transport: WebSocketTransport
 
-    def __init__(self, door: _Door, part: Part) -> None:
-        self._door = door
-        self._part = part
+    def __init__(self, access: _AccessCheck, view: View) -> None:
+        self._access = access
+        self._view = view
 
-    def _tell(self, message: Any) -> None:
+    def _send(self, message: Any) -> None:
         self._transport.sendTextMessage(msgspec.json.encode(message).decode())
 
     def negotiationStarted(self, transport: WebSocketTransport) -> None:
         self._transport = transport
-        self._door.inside += 1
+        self._access.connection_count += 1
 
     def negotiationFinished(self) -> None:
         try:
-            self._session = self._part(self._tell)
+            self._session = self._view(self._send)
         except ValueError as error:
-            self._tell({"error": str(error)})
+            self._send({"error": str(error)})
             self._transport.loseConnection()
 
     def textMessageReceived(self, message: str) -> None:
         assert self._session is not None
         try:
             if len(message) > MESSAGE_CHARACTERS_MAX:
-                raise ValueError("that is too long")
-            self._session.hear(msgspec.json.decode(message))
+                raise ValueError(f"message exceeds {MESSAGE_CHARACTERS_MAX} characters")
+            self._session.on_message(msgspec.json.decode(message))
         except ValueError as error:
-            self._tell({"error": str(error)})
+            self._send({"error": str(error)})
         except Exception:
-            self._log.failure("a page could not be served")
+            self._log.failure("web UI request failed")
             self._transport.loseConnection()
 
     def bytesMessageReceived(self, data: bytes | bytearray) -> None:
@@ -170,6 +170,6 @@ class _Visit:
         """Ignore the pong, because the server sends no pings."""
 
     def connectionLost(self, reason: Failure) -> None:
-        self._door.inside -= 1
+        self._access.connection_count -= 1
         if self._session is not None:
-            self._session.end()
+            self._session.end_position()

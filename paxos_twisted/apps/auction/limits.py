@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from paxos_twisted.common.limits import FEED_TOPIC_CHARACTERS_MAX
+from paxos_twisted.common.limits import TOPIC_CHARACTERS_MAX
 
 AUCTION_NAME_CHARACTERS_MAX: Final = 64
 
@@ -23,4 +23,4 @@ AUCTIONS_LISTED_MAX: Final = 200
 AUCTIONS_MEASURED_MAX: Final = 10_000
 """Maximum number of auctions scanned for metrics, which bounds how long a scrape blocks the reactor."""
 
-assert AUCTION_NAME_CHARACTERS_MAX <= FEED_TOPIC_CHARACTERS_MAX
+assert AUCTION_NAME_CHARACTERS_MAX <= TOPIC_CHARACTERS_MAX

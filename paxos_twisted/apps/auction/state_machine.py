@@ -24,29 +24,29 @@ from paxos_twisted.apps.auction.limits import (
     AUCTIONS_LISTED_MAX,
     AUCTIONS_MEASURED_MAX,
 )
-from paxos_twisted.apps.names import is_name
-from paxos_twisted.apps.row_validation import WrongRow, are_counts
+from paxos_twisted.apps.names import is_valid_name
+from paxos_twisted.apps.row_validation import InvalidRow, are_valid_counters
 from paxos_twisted.common.limits import DUE_OPERATIONS_MAX
-from paxos_twisted.statemachine.application import Application, Footprint, Number
+from paxos_twisted.statemachine.application import Application, Footprint, MetricSpec
 from paxos_twisted.statemachine.table import Table
 from paxos_twisted.statemachine.users import SPEAK_AS
 
 AuctionName = Annotated[str, Meta(min_length=1, max_length=AUCTION_NAME_CHARACTERS_MAX)]
 Bidder = Annotated[str, Meta(max_length=AUCTION_BIDDER_CHARACTERS_MAX)]
 
-PLACES = 1024
+BUCKET_COUNT = 1024
 """Number of hash buckets. Removed auctions leave one watermark per bucket, which bounds the leftover state."""
 
-DURATION_MS = 45_000
+DEFAULT_DURATION_MS = 45_000
 
 
 class Start(msgspec.Struct, array_like=True, tag=0, frozen=True, gc=False, forbid_unknown_fields=True):
     """An operation that starts an auction, or restarts a closed one as its next edition."""
 
     name: AuctionName
-    duration_ms: Annotated[int, Meta(ge=0, le=AUCTION_DURATION_MS_MAX)] = DURATION_MS
+    duration_ms: Annotated[int, Meta(ge=0, le=AUCTION_DURATION_MS_MAX)] = DEFAULT_DURATION_MS
     """The time until the deadline, or 0 for no deadline."""
-    at: int = 0
+    timestamp_ms: int = 0
     """The proposal time in Unix milliseconds. The proposer overwrites this field in every operation that has it."""
 
 
@@ -56,7 +56,7 @@ class Bid(msgspec.Struct, array_like=True, tag=1, frozen=True, gc=False, forbid_
     name: AuctionName
     bidder: Bidder
     amount: int
-    at: int = 0
+    timestamp_ms: int = 0
 
 
 class Status(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False, forbid_unknown_fields=True):
@@ -64,7 +64,7 @@ class Status(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False, forb
 
     name: AuctionName
     bidder: Bidder = ""
-    at: int = 0
+    timestamp_ms: int = 0
 
 
 class Close(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False, forbid_unknown_fields=True):
@@ -76,14 +76,14 @@ class Close(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False, forbi
 
     It must match the auction's deadline, so that a delayed `Close` cannot end a later edition.
     """
-    at: int = 0
+    timestamp_ms: int = 0
 
 
 class Auctions(msgspec.Struct, array_like=True, tag=4, frozen=True, gc=False, forbid_unknown_fields=True):
     """A query for one page of the auctions whose names sort after `after`."""
 
     after: Annotated[str, Meta(max_length=AUCTION_NAME_CHARACTERS_MAX)] = ""
-    at: int = 0
+    timestamp_ms: int = 0
 
 
 class Remove(msgspec.Struct, array_like=True, tag=5, frozen=True, gc=False, forbid_unknown_fields=True):
@@ -94,7 +94,7 @@ class Remove(msgspec.Struct, array_like=True, tag=5, frozen=True, gc=False, forb
 
 AuctionOp = Start | Bid | Status | Close | Auctions | Remove
 
-_PRICES = {Auctions: 60, Remove: 20}
+_COSTS = {Auctions: 60, Remove: 20}
 
 Outcome = Literal["success", "fail", "exception"]
 
@@ -143,7 +143,7 @@ class AuctionList(msgspec.Struct, array_like=True, tag=2, frozen=True):
     """One page of auctions, sorted by name."""
 
     auctions: tuple[AuctionStatus, ...]
-    is_all: bool
+    is_last_page: bool
 
 
 class AuctionError(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False):
@@ -155,14 +155,14 @@ class AuctionError(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False
 
 AuctionResult = BidResult | AuctionStatus | AuctionList | AuctionError
 
-_UNKNOWN = AuctionError("unknown")
+_NOT_FOUND = AuctionError("unknown")
 
 
 class AuctionEvent(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """An event delivered to an auction's subscribers."""
 
     kind: Literal["started", "bid", "closed"]
-    at: int
+    timestamp_ms: int
     """The time of the event on the auction's clock."""
     edition: int
     highest: int
@@ -182,9 +182,9 @@ class Auction(msgspec.Struct, array_like=True, gc=False):
     highest: int
     bidder: str
     bids: int
-    kept: int
+    oldest: int
     """The position of the oldest retained event."""
-    end: int
+    end_position: int
     """The position of the next event, at most `AUCTION_EVENTS_MAX` beyond `oldest`."""
 
     @property
@@ -193,9 +193,9 @@ class Auction(msgspec.Struct, array_like=True, gc=False):
         return not self.ended
 
 
-def place_of(name: str) -> int:
+def hash_bucket(name: str) -> int:
     """Map an auction name to a bucket, identically on every replica and Python version."""
-    return crc32(name.encode()) % PLACES
+    return crc32(name.encode()) % BUCKET_COUNT
 
 
 class AuctionHouse(Application):
@@ -212,18 +212,18 @@ class AuctionHouse(Application):
     result_type = AuctionResult
     read_types = (Auctions,)  # Status is not a read, because it can close an expired auction.
     event_type = AuctionEvent
-    stamps = True
+    uses_timestamps = True
     has_deadlines = True
-    waiting_operations = ("bid",)
+    delayable_operations = ("bid",)
 
-    numbers = (
-        Number("auction_live", "Auctions that are open, among the first 10,000."),
-        Number("auction_known", "Auctions, open or over."),
-        Number("auction_highest_bid", "The highest bid of these; 0 if there is none."),
-        Number("auction_end_timestamp_seconds", "When the first of these reaches its deadline; 0 if none has one."),
-        Number(
+    metrics = (
+        MetricSpec("auction_live", "Open auctions, among the first 10,000 by name."),
+        MetricSpec("auction_known", "Auctions, both open and closed."),
+        MetricSpec("auction_highest_bid", "Highest bid in any open auction, or 0 if there is none."),
+        MetricSpec("auction_end_timestamp_seconds", "Earliest deadline of any open auction, or 0 if there is none."),
+        MetricSpec(
             "auction_bids_total",
-            "Bids executed since this node started, by what became of them.",
+            "Total bids applied since this node started, by outcome.",
             "outcome",
             ("success", "fail", "exception"),
         ),
@@ -232,7 +232,7 @@ class AuctionHouse(Application):
     def __init__(self) -> None:
         self.auctions: Table[str, Auction] = Table("auctions", tuple[str, Auction])
         self.events: Table[tuple[str, int], AuctionEvent] = Table("events", tuple[tuple[str, int], AuctionEvent])
-        self.horizons: Table[int, int] = Table("horizons", tuple[int, int])
+        self.watermarks: Table[int, int] = Table("horizons", tuple[int, int])
         """The first event position for new auctions in each bucket.
 
         It exceeds all positions used by the bucket's removed auctions, so a subscriber never mistakes the events of a
@@ -240,69 +240,77 @@ class AuctionHouse(Application):
         """
         self.deadlines: Table[tuple[int, str], None] = Table("deadlines", None)
         """An index of open auctions by deadline. It is derived from the state and not replicated."""
-        self.bids: dict[str, int] = {"success": 0, "fail": 0, "exception": 0}
+        self.bid_counts: dict[str, int] = {"success": 0, "fail": 0, "exception": 0}
         """Bids applied since this replica started, by outcome.
 
         The counts are only for metrics and are not replicated.
         """
 
     def tables(self) -> Iterable[Table[Any, Any]]:
-        return self.auctions, self.events, self.horizons
+        return self.auctions, self.events, self.watermarks
 
-    def derive(self) -> None:
+    def rebuild_indexes(self) -> None:
         self.deadlines = Table("deadlines", None)
-        for part in self.auctions.parts:
-            for name, auction in part.items():
+        for shard in self.auctions.shards:
+            for name, auction in shard.items():
                 if auction.is_live and auction.deadline:
-                    self._await((auction.deadline, name))
+                    self._index_deadline((auction.deadline, name))
 
-    def wrong_rows(self) -> Iterator[WrongRow]:
-        for name, one in self.auctions.items():
-            if not (0 < len(name) <= AUCTION_NAME_CHARACTERS_MAX and is_name(name)):
-                yield self.auctions, name, "no auction can have this name"
-            if not are_counts(one.edition, one.started, one.deadline, one.ended, one.clock - 1, one.bids, one.kept):
-                yield self.auctions, name, "one of its numbers is too small or too large"
-            if not 0 <= one.highest <= AUCTION_BID_MAX or len(one.bidder) > AUCTION_BIDDER_CHARACTERS_MAX:
-                yield self.auctions, name, "nobody can have made its highest bid"
-            if not 0 <= one.end - one.kept <= AUCTION_EVENTS_MAX:
-                yield self.auctions, name, f"its positions must be those of at most {AUCTION_EVENTS_MAX} events"
-            keys = [(name, position) for position in range(one.kept, one.end)]
-            yield from ((self.events, key, "it is missing") for key in keys if self.events.get(key) is None)
+    def find_invalid_rows(self) -> Iterator[InvalidRow]:
+        for name, auction in self.auctions.items():
+            if not (0 < len(name) <= AUCTION_NAME_CHARACTERS_MAX and is_valid_name(name)):
+                yield self.auctions, name, "invalid auction name"
+            if not are_valid_counters(
+                auction.edition,
+                auction.started,
+                auction.deadline,
+                auction.ended,
+                auction.clock - 1,
+                auction.bids,
+                auction.oldest,
+            ):
+                yield self.auctions, name, "a counter or timestamp is out of range"
+            if not 0 <= auction.highest <= AUCTION_BID_MAX or len(auction.bidder) > AUCTION_BIDDER_CHARACTERS_MAX:
+                yield self.auctions, name, "invalid highest bid or bidder"
+            if not 0 <= auction.end_position - auction.oldest <= AUCTION_EVENTS_MAX:
+                yield self.auctions, name, f"the position range must span 0 to {AUCTION_EVENTS_MAX} events"
+            keys = [(name, position) for position in range(auction.oldest, auction.end_position)]
+            yield from ((self.events, key, "the event is missing") for key in keys if self.events.get(key) is None)
         for (name, position), event in self.events.items():
-            if (its := self.auctions.get(name)) is None or not its.kept <= position < its.end:
-                yield self.events, (name, position), "no auction keeps it"
+            if (parent := self.auctions.get(name)) is None or not parent.oldest <= position < parent.end_position:
+                yield self.events, (name, position), "the event is not in any auction's retained range"
             if len(event.bidder) > AUCTION_BIDDER_CHARACTERS_MAX:
-                yield self.events, (name, position), "the name of its bidder is too long"
-        for place, position in self.horizons.items():
-            if not (0 <= place < PLACES and are_counts(position)):
-                yield self.horizons, place, "one of its numbers is too small or too large"
+                yield self.events, (name, position), "the bidder name is too long"
+        for bucket, position in self.watermarks.items():
+            if not (0 <= bucket < BUCKET_COUNT and are_valid_counters(position)):
+                yield self.watermarks, bucket, "the bucket or position is out of range"
 
-    def needs(self, op: AuctionOp) -> Sequence[str]:
+    def required_permissions(self, op: AuctionOp) -> Sequence[str]:
         """Allow any user to query auctions and to bid under their own name. Other operations need `auctioneer`."""
         if type(op) is Bid:
             return (SPEAK_AS + op.bidder,)
         return ("auctioneer",) if type(op) in (Start, Close, Remove) else ()
 
-    def needs_to_follow(self, topic: str) -> Sequence[str]:
+    def subscribe_permissions(self, topic: str) -> Sequence[str]:
         return ()
 
-    def price(self, op: AuctionOp) -> int:
+    def cost(self, op: AuctionOp) -> int:
         """Charge more for listings and removals, which touch many rows."""
-        return _PRICES.get(type(op), 1)
+        return _COSTS.get(type(op), 1)
 
-    def grows(self, op: AuctionOp) -> bool:
+    def may_grow_state(self, op: AuctionOp) -> bool:
         """Return whether `op` may add an auction or event.
 
         `Close` is exempt so that it works when the quota is full.
         """
         return type(op) is Start or type(op) is Bid
 
-    def measure(self) -> tuple[float | dict[str, int], ...]:
-        first = islice(chain.from_iterable(part.values() for part in self.auctions.parts), AUCTIONS_MEASURED_MAX)
-        live = [auction for auction in first if auction.is_live]
+    def collect_metrics(self) -> tuple[float | dict[str, int], ...]:
+        sample = islice(chain.from_iterable(shard.values() for shard in self.auctions.shards), AUCTIONS_MEASURED_MAX)
+        live = [auction for auction in sample if auction.is_live]
         highest = max((auction.highest for auction in live), default=0)
-        end = min((auction.deadline for auction in live if auction.deadline), default=0) / 1000
-        return len(live), len(self.auctions), highest, end, self.bids
+        next_deadline_s = min((auction.deadline for auction in live if auction.deadline), default=0) / 1000
+        return len(live), len(self.auctions), highest, next_deadline_s, self.bid_counts
 
     def outcome(self, result: AuctionResult) -> str:
         if type(result) is BidResult:
@@ -316,21 +324,21 @@ class AuctionHouse(Application):
         """
         if isinstance(op, Auctions):
             return Footprint(writes=False, everything=True)
-        return Footprint((place_of(op.name),))
+        return Footprint((hash_bucket(op.name),))
 
     def stamp(self, op: AuctionOp, now_ms: int) -> AuctionOp:
-        return op if type(op) is Remove else msgspec.structs.replace(op, at=now_ms)
+        return op if type(op) is Remove else msgspec.structs.replace(op, timestamp_ms=now_ms)
 
-    def due(self, now_ms: int) -> Sequence[Close]:
+    def due_operations(self, now_ms: int) -> Sequence[Close]:
         """Return `Close` operations for expired auctions, earliest deadline first."""
-        first = islice(self.deadlines.walk((0, "")), DUE_OPERATIONS_MAX)
-        return [Close(name, deadline) for (deadline, name), _ in first if deadline <= now_ms]
+        earliest = islice(self.deadlines.scan((0, "")), DUE_OPERATIONS_MAX)
+        return [Close(name, deadline) for (deadline, name), _ in earliest if deadline <= now_ms]
 
     def apply(self, op: AuctionOp, client: int) -> AuctionResult:
         match op:
             case Bid():
                 result = self._bid(op)
-                self.bids[result.outcome] += 1
+                self.bid_counts[result.outcome] += 1
                 return result
             case Status():
                 return self._status(op)
@@ -343,7 +351,7 @@ class AuctionHouse(Application):
             case Remove():
                 return self._remove(op)
 
-    def feeds_of(self, op: AuctionOp, result: AuctionResult) -> Sequence[str]:
+    def affected_topics(self, op: AuctionOp, result: AuctionResult) -> Sequence[str]:
         """Return the auction's name if `op` may have appended an event, including by closing an expired auction."""
         match result:
             case BidResult(outcome=outcome, is_live=is_live):
@@ -354,141 +362,150 @@ class AuctionHouse(Application):
             case _:
                 return ()
 
-    def read_feed(self, topic: str, start: int, limit: int) -> tuple[int, Sequence[AuctionEvent]]:
+    def read_events(self, topic: str, start: int, limit: int) -> tuple[int, Sequence[AuctionEvent]]:
         auction = self.auctions.get(topic)
         if auction is None:
             return max(start, 0), ()
         if start < 0:
-            start = max(auction.end + start, 0)
-        start = max(start, auction.kept)
-        stop = min(start + limit, auction.end)
+            start = max(auction.end_position + start, 0)
+        start = max(start, auction.oldest)
+        stop = min(start + limit, auction.end_position)
         return start, [self.events[topic, position] for position in range(start, stop)]
 
     # Operations
 
     def _start(self, op: Start) -> AuctionStatus | AuctionError:
         name = op.name
-        old = self.auctions.change(name)
-        if old is not None and not self._is_over(name, old, op.at):
+        previous = self.auctions.get_for_update(name)
+        if previous is not None and not self._close_if_expired(name, previous, op.timestamp_ms):
             return AuctionError("open")
-        if old is not None:
-            edition, kept, end = old.edition + 1, old.kept, old.end
+        if previous is not None:
+            edition, oldest, end = previous.edition + 1, previous.oldest, previous.end_position
         else:
-            if not is_name(name):
+            if not is_valid_name(name):
                 return AuctionError("name")
-            place = place_of(name)
-            kept = end = self.horizons.get(place) or 0
+            bucket = hash_bucket(name)
+            oldest = end = self.watermarks.get(bucket) or 0
             edition = 1
-        at = max(op.at, 1)  # Avoid 0, which means "open" in `ended`. The previous edition's clock is ignored.
+        timestamp_ms = max(
+            op.timestamp_ms, 1
+        )  # Avoid 0, which means "open" in `ended`. The previous edition's clock is ignored.
         auction = Auction(
             edition=edition,
-            started=at,
-            deadline=at + op.duration_ms if op.duration_ms else 0,
+            started=timestamp_ms,
+            deadline=timestamp_ms + op.duration_ms if op.duration_ms else 0,
             ended=0,
-            clock=at,
+            clock=timestamp_ms,
             highest=0,
             bidder="",
             bids=0,
-            kept=kept,
-            end=end,
+            oldest=oldest,
+            end_position=end,
         )
         self.auctions.writable(name)[name] = auction
         if auction.deadline:
-            self._await((auction.deadline, name))
-        self._note("started", name, auction)
-        return _status(name, auction, "")
+            self._index_deadline((auction.deadline, name))
+        self._append_event("started", name, auction)
+        return _make_status(name, auction, "")
 
     def _bid(self, op: Bid) -> BidResult:
         name, amount = op.name, op.amount
-        auction = self.auctions.change(name)
+        auction = self.auctions.get_for_update(name)
         if auction is None:
             return BidResult("exception", 0, "", False, "unknown")
-        is_over = self._is_over(name, auction, op.at)
+        is_closed = self._close_if_expired(name, auction, op.timestamp_ms)
         highest = auction.highest
         outcome: Outcome = "fail"
         if not 0 < amount <= AUCTION_BID_MAX:
             outcome, error = "exception", "amount"
-        elif is_over:
+        elif is_closed:
             error = "over"
         elif amount <= highest:
             error = "low"
         else:
             auction.highest, auction.bidder = amount, op.bidder
             auction.bids += 1
-            self._note("bid", name, auction)
+            self._append_event("bid", name, auction)
             return BidResult("success", amount, op.bidder, True)
-        return BidResult(outcome, highest, auction.bidder, not is_over, error)
+        return BidResult(outcome, highest, auction.bidder, not is_closed, error)
 
     def _status(self, op: Status) -> AuctionStatus | AuctionError:
-        auction = self.auctions.change(op.name)
+        auction = self.auctions.get_for_update(op.name)
         if auction is None:
-            return _UNKNOWN
-        self._is_over(op.name, auction, op.at)
-        return _status(op.name, auction, op.bidder)
+            return _NOT_FOUND
+        self._close_if_expired(op.name, auction, op.timestamp_ms)
+        return _make_status(op.name, auction, op.bidder)
 
     def _close(self, op: Close) -> AuctionStatus | AuctionError:
         name = op.name
-        auction = self.auctions.change(name)
+        auction = self.auctions.get_for_update(name)
         if auction is None:
-            return _UNKNOWN
-        if op.deadline in (0, auction.deadline) and not self._is_over(name, auction, op.at):
+            return _NOT_FOUND
+        if op.deadline in (0, auction.deadline) and not self._close_if_expired(name, auction, op.timestamp_ms):
             # A deadline-triggered Close takes effect even if its own timestamp is before the deadline.
             auction.clock = max(auction.clock, op.deadline)
-            self._end(name, auction)
-        return _status(name, auction, "")
+            self._finish(name, auction)
+        return _make_status(name, auction, "")
 
     def _list(self, op: Auctions) -> AuctionList:
-        behind = (row for row in self.auctions.walk(op.after) if row[0] != op.after)
-        lines = tuple([_status(name, auction, "", op.at) for name, auction in islice(behind, AUCTIONS_LISTED_MAX)])
-        return AuctionList(lines, next(behind, None) is None)
+        remaining = (row for row in self.auctions.scan(op.after) if row[0] != op.after)
+        statuses = tuple(
+            [
+                _make_status(name, auction, "", op.timestamp_ms)
+                for name, auction in islice(remaining, AUCTIONS_LISTED_MAX)
+            ]
+        )
+        return AuctionList(statuses, next(remaining, None) is None)
 
     def _remove(self, op: Remove) -> AuctionStatus | AuctionError:
         name = op.name
         auction = self.auctions.get(name)
         if auction is None:
-            return _UNKNOWN
+            return _NOT_FOUND
         if auction.is_live:
             return AuctionError("open")
-        for position in range(auction.kept, auction.end):
+        for position in range(auction.oldest, auction.end_position):
             self.events.pop((name, position))
-        place = place_of(name)
-        horizons = self.horizons.writable(place)
-        horizons[place] = max(horizons.get(place, 0), auction.end)
+        bucket = hash_bucket(name)
+        watermarks = self.watermarks.writable(bucket)
+        watermarks[bucket] = max(watermarks.get(bucket, 0), auction.end_position)
         self.auctions.pop(name)
-        return _status(name, auction, "")
+        return _make_status(name, auction, "")
 
     # Time and events
 
-    def _is_over(self, name: str, auction: Auction, at: int) -> bool:
+    def _close_if_expired(self, name: str, auction: Auction, timestamp_ms: int) -> bool:
         """Advance the auction's clock, close the auction if it has expired, and return whether it is closed."""
         if auction.is_live:
-            auction.clock = max(auction.clock, at)
+            auction.clock = max(auction.clock, timestamp_ms)
             if 0 < auction.deadline <= auction.clock:
-                self._end(name, auction)
+                self._finish(name, auction)
         return not auction.is_live
 
-    def _await(self, deadline: tuple[int, str]) -> None:
+    def _index_deadline(self, deadline: tuple[int, str]) -> None:
         self.deadlines.writable(deadline)[deadline] = None
 
-    def _end(self, name: str, auction: Auction) -> None:
+    def _finish(self, name: str, auction: Auction) -> None:
         auction.ended = min(auction.clock, auction.deadline or auction.clock)
         if auction.deadline:
             self.deadlines.pop((auction.deadline, name))
-        self._note("closed", name, auction)
+        self._append_event("closed", name, auction)
 
-    def _note(self, kind: Literal["started", "bid", "closed"], name: str, auction: Auction) -> None:
-        key = name, auction.end
+    def _append_event(self, kind: Literal["started", "bid", "closed"], name: str, auction: Auction) -> None:
+        key = name, auction.end_position
         self.events.writable(key)[key] = AuctionEvent(
             kind, auction.ended or auction.clock, auction.edition, auction.highest, auction.bidder, auction.deadline
         )
-        auction.end += 1
-        if auction.end - auction.kept > AUCTION_EVENTS_MAX:
-            self.events.pop((name, auction.kept))
-            auction.kept += 1
+        auction.end_position += 1
+        if auction.end_position - auction.oldest > AUCTION_EVENTS_MAX:
+            self.events.pop((name, auction.oldest))
+            auction.oldest += 1
 
 
-def _status(name: str, auction: Auction, bidder: str, at: int = 0) -> AuctionStatus:
-    left = max(auction.deadline - max(auction.clock, at), 0) if auction.is_live and auction.deadline else None
+def _make_status(name: str, auction: Auction, bidder: str, timestamp_ms: int = 0) -> AuctionStatus:
+    remaining_ms = (
+        max(auction.deadline - max(auction.clock, timestamp_ms), 0) if auction.is_live and auction.deadline else None
+    )
     return AuctionStatus(
         name=name,
         edition=auction.edition,
@@ -500,5 +517,5 @@ def _status(name: str, auction: Auction, bidder: str, at: int = 0) -> AuctionSta
         started=auction.started,
         deadline=auction.deadline,
         ended=auction.ended,
-        remaining_ms=left,
+        remaining_ms=remaining_ms,
     )

@@ -11,8 +11,8 @@ import msgspec
 from msgspec import Meta
 
 from paxos_twisted.apps.bank.limits import BANK_ACCOUNT_MAX, BANK_AMOUNT_MAX, BANK_BALANCE_MAX
-from paxos_twisted.apps.row_validation import WrongRow
-from paxos_twisted.common.limits import SERIES_MAX
+from paxos_twisted.apps.row_validation import InvalidRow
+from paxos_twisted.common.limits import OP_BATCH_MAX
 from paxos_twisted.statemachine.application import Application, Footprint
 from paxos_twisted.statemachine.table import Table
 
@@ -54,32 +54,32 @@ class BankResult(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The destination's balance after a transfer that succeeded or failed with "full". Only its owners see it."""
 
 
-ERRORS: Final = (None, "unknown", "amount", "funds", "full")
+ERROR_CODES: Final = (None, "unknown", "amount", "funds", "full")
 """The values of `BankResult.error`. Batch replies use indexes into this tuple to stay smaller than their requests."""
 
-Told = int | tuple[int | None, int, int | None]
+CompactResult = int | tuple[int | None, int, int | None]
 """A result in a batch reply: either just the balance, or (balance, index into `ERROR_CODES`, to_balance)."""
 
 
-class BankSeries(msgspec.Struct, array_like=True, frozen=True, gc=False, forbid_unknown_fields=True):
+class BankOpBatch(msgspec.Struct, array_like=True, frozen=True, gc=False, forbid_unknown_fields=True):
     """A batch of transactions in columnar form.
 
     Decoding and freeing thousands of small structs would take longer than applying the transactions.
     """
 
-    told_type: ClassVar[Any] = Told
+    compact_result_type: ClassVar[Any] = CompactResult
 
-    kinds: Annotated[tuple[int, ...], Meta(min_length=1, max_length=SERIES_MAX)]
+    kinds: Annotated[tuple[int, ...], Meta(min_length=1, max_length=OP_BATCH_MAX)]
     accounts: tuple[Account, ...]
     amounts: tuple[int, ...]
     to: tuple[Account, ...]
 
     def __post_init__(self) -> None:
         if not len(self.kinds) == len(self.accounts) == len(self.amounts) == len(self.to):
-            raise ValueError("the columns of a series must have one length")
+            raise ValueError("all columns of a batch must have the same length")
 
     @classmethod
-    def of(cls, ops: Sequence[BankOp]) -> Self:
+    def from_ops(cls, ops: Sequence[BankOp]) -> Self:
         return cls(
             tuple([op.kind for op in ops]),
             tuple([op.account for op in ops]),
@@ -90,33 +90,36 @@ class BankSeries(msgspec.Struct, array_like=True, frozen=True, gc=False, forbid_
     def __len__(self) -> int:
         return len(self.kinds)
 
-    def __getitem__(self, place: int) -> BankOp:
-        return BankOp(self.kinds[place], self.accounts[place], self.amounts[place], self.to[place])
+    def __getitem__(self, index: int) -> BankOp:
+        return BankOp(self.kinds[index], self.accounts[index], self.amounts[index], self.to[index])
 
     def __iter__(self) -> Iterator[BankOp]:
         return map(BankOp, self.kinds, self.accounts, self.amounts, self.to)
 
     @staticmethod
-    def brief(result: BankResult) -> Told:
+    def compact_result(result: BankResult) -> CompactResult:
         """Reduce a result to its balance, or to a tuple if the balance alone is not enough."""
         if result.error is None and result.to_balance is None and result.balance is not None:
             return result.balance
-        return result.balance, ERRORS.index(result.error), result.to_balance
+        return result.balance, ERROR_CODES.index(result.error), result.to_balance
 
-    def results(self, told: Sequence[Told]) -> tuple[BankResult, ...]:
+    def expand_results(self, compact_results: Sequence[CompactResult]) -> tuple[BankResult, ...]:
         """Expand compact results, taking each account number from the corresponding transaction."""
-        if len(told) != len(self):
-            raise msgspec.ValidationError(f"{len(told)} results for {len(self)} operations")
-        pairs = zip(self.accounts, told, strict=True)
+        if len(compact_results) != len(self):
+            raise msgspec.ValidationError(f"{len(compact_results)} results for {len(self)} operations")
+        pairs = zip(self.accounts, compact_results, strict=True)
         return tuple(
-            [BankResult(account, one) if isinstance(one, int) else _in_full(account, *one) for account, one in pairs]
+            [
+                BankResult(account, entry) if isinstance(entry, int) else _expand_result(account, *entry)
+                for account, entry in pairs
+            ]
         )
 
 
-def _in_full(account: int, balance: int | None, error: int, to_balance: int | None) -> BankResult:
-    if not 0 <= error < len(ERRORS):
-        raise msgspec.ValidationError(f"there is no error {error}")
-    return BankResult(account, balance, ERRORS[error], to_balance)
+def _expand_result(account: int, balance: int | None, error: int, to_balance: int | None) -> BankResult:
+    if not 0 <= error < len(ERROR_CODES):
+        raise msgspec.ValidationError(f"unknown error code {error}")
+    return BankResult(account, balance, ERROR_CODES[error], to_balance)
 
 
 class Bank(Application):
@@ -129,7 +132,7 @@ class Bank(Application):
     op_type = BankOp
     result_type = BankResult
     op_names: tuple[str, ...] = (*KIND_NAMES, "unknown")
-    series_type = BankSeries
+    op_batch_type = BankOpBatch
 
     def __init__(self) -> None:
         self.accounts: Table[int, int] = Table("accounts", tuple[int, int])
@@ -137,33 +140,35 @@ class Bank(Application):
     def tables(self) -> Iterable[Table[int, int]]:
         return (self.accounts,)
 
-    def wrong_rows(self) -> Iterator[WrongRow]:
+    def find_invalid_rows(self) -> Iterator[InvalidRow]:
         for account, balance in self.accounts.items():
             if not 0 <= account <= BANK_ACCOUNT_MAX:
-                yield self.accounts, account, f"an account has a number from 0 to {BANK_ACCOUNT_MAX}"
+                yield self.accounts, account, f"account number must be between 0 and {BANK_ACCOUNT_MAX}"
             if not 0 <= balance <= BANK_BALANCE_MAX:
-                yield self.accounts, account, f"a balance is from 0 to {BANK_BALANCE_MAX}"
+                yield self.accounts, account, f"balance must be between 0 and {BANK_BALANCE_MAX}"
 
-    def needs(self, op: BankOp) -> Sequence[str]:
+    def required_permissions(self, op: BankOp) -> Sequence[str]:
         """Allow any user to deposit. Other transactions require the permission for the account."""
         return () if op.kind == DEPOSIT else (f"account {op.account}",)
 
-    def needs_to_see(self, op: BankOp) -> Sequence[str]:
+    def result_permissions(self, op: BankOp) -> Sequence[str]:
         """Restrict the balance of the receiving account to its owners."""
         return (f"account {op.to if op.kind == TRANSFER else op.account}",)
 
     @staticmethod
-    def censored(op: BankOp, result: BankResult) -> BankResult:
+    def redact(op: BankOp, result: BankResult) -> BankResult:
         """Remove the balance of the receiving account."""
         return BankResult(result.account, None if op.kind == DEPOSIT else result.balance, result.error)
 
-    def grows(self, op: BankOp) -> bool:
+    def may_grow_state(self, op: BankOp) -> bool:
         return op.kind in (DEPOSIT, TRANSFER)
 
-    def adds(self, op: BankOp) -> bool:
+    def would_grow_state(self, op: BankOp) -> bool:
         """Return whether `op` would create an account."""
-        known = self.accounts.get
-        return op.kind != BALANCE and (known(op.account) is None or (op.kind == TRANSFER and known(op.to) is None))
+        get_balance = self.accounts.get
+        return op.kind != BALANCE and (
+            get_balance(op.account) is None or (op.kind == TRANSFER and get_balance(op.to) is None)
+        )
 
     def is_read(self, op: BankOp) -> bool:
         """Return whether `op` is a balance query. If one takes a slot, its short result is cached in the session."""
@@ -172,7 +177,7 @@ class Bank(Application):
     def op_name(self, op: BankOp) -> str:
         return KIND_NAMES[op.kind] if 0 <= op.kind < len(KIND_NAMES) else "unknown"
 
-    def in_words(self, op: BankOp) -> str:
+    def describe(self, op: BankOp) -> str:
         if op.kind == BALANCE:
             return f"balance of account {op.account}"
         if op.kind == TRANSFER:
@@ -188,7 +193,7 @@ class Bank(Application):
             return Footprint((op.account, op.to))
         return Footprint((op.account,), writes=op.kind != BALANCE)
 
-    def footprints_of_series(self, ops: BankSeries) -> Sequence[Footprint]:
+    def batch_footprints(self, ops: BankOpBatch) -> Sequence[Footprint]:
         """Return one footprint for the accounts that are written and one for those that are only read."""
         written = {account for kind, account in zip(ops.kinds, ops.accounts, strict=True) if kind != BALANCE}
         if TRANSFER in ops.kinds:
@@ -200,20 +205,20 @@ class Bank(Application):
         """Apply a transaction. A rejected transaction changes no balance, but still creates its account."""
         account, amount, kind = op.account, op.amount, op.kind
         accounts = self.accounts
-        at = bisect_right(accounts.bounds, account)
-        part = accounts.parts[at]
-        known = part.get(account)
+        shard_index = bisect_right(accounts.bounds, account)
+        shard = accounts.shards[shard_index]
+        stored = shard.get(account)
         if kind == BALANCE:
-            return BankResult(account, known or 0)
-        balance = known or 0
-        if known is None:
-            part = accounts.writable(account)
-            part[account] = balance
-        elif accounts.is_shown[at]:
-            part = accounts.copy_part(at)
+            return BankResult(account, stored or 0)
+        balance = stored or 0
+        if stored is None:
+            shard = accounts.writable(account)
+            shard[account] = balance
+        elif accounts.is_shared[shard_index]:
+            shard = accounts.copy_shard(shard_index)
         # Nothing below can raise after a write, so the old balance need not be saved for rollback.
         if kind == DEPOSIT and 0 <= amount <= BANK_AMOUNT_MAX and balance + amount <= BANK_BALANCE_MAX:
-            part[account] = balance = balance + amount
+            shard[account] = balance = balance + amount
             return BankResult(account, balance)
         if not DEPOSIT <= kind <= TRANSFER:
             return BankResult(account, balance, "unknown")
@@ -224,41 +229,41 @@ class Bank(Application):
         if amount > balance:
             return BankResult(account, balance, "funds")
         if kind == WITHDRAW:
-            part[account] = balance = balance - amount
+            shard[account] = balance = balance - amount
             return BankResult(account, balance)
         return self._transfer(op, balance)
 
-    def apply_series(self, ops: BankSeries, client: int) -> list[Told]:
+    def apply_batch(self, ops: BankOpBatch, client: int) -> list[CompactResult]:
         """Apply a batch in order, with an inlined fast path for valid deposits and withdrawals."""
         amounts, accounts, balance_max = ops.amounts, self.accounts, BANK_BALANCE_MAX
         if min(amounts) < 0 or max(amounts) > BANK_AMOUNT_MAX:
-            return super().apply_series(ops, client)
-        bounds, parts, is_shown = accounts.bounds, accounts.parts, accounts.is_shown
-        told: list[Told] = []
+            return super().apply_batch(ops, client)
+        bounds, shards, is_shared = accounts.bounds, accounts.shards, accounts.is_shared
+        compact_results: list[CompactResult] = []
         for kind, account, amount in zip(ops.kinds, ops.accounts, amounts, strict=True):
-            at = bisect_right(bounds, account)
-            known = parts[at].get(account)
+            shard_index = bisect_right(bounds, account)
+            stored = shards[shard_index].get(account)
             if DEPOSIT <= kind <= WITHDRAW:
-                balance = (known or 0) + (amount if kind == DEPOSIT else -amount)
+                balance = (stored or 0) + (amount if kind == DEPOSIT else -amount)
                 if 0 <= balance <= balance_max:
-                    if is_shown[at]:
-                        accounts.copy_part(at)
-                    part = accounts.writable(account) if known is None else parts[at]
-                    part[account] = balance
-                    told.append(balance)
+                    if is_shared[shard_index]:
+                        accounts.copy_shard(shard_index)
+                    shard = accounts.writable(account) if stored is None else shards[shard_index]
+                    shard[account] = balance
+                    compact_results.append(balance)
                     continue
-            told.append(ops.brief(self.apply(ops[len(told)], client)))
-        return told
+            compact_results.append(ops.compact_result(self.apply(ops[len(compact_results)], client)))
+        return compact_results
 
     def _transfer(self, op: BankOp, balance: int) -> BankResult:
         accounts = self.accounts
-        balance_to = accounts.writable(op.to).setdefault(op.to, 0)
+        to_balance = accounts.writable(op.to).setdefault(op.to, 0)
         if op.to == op.account:
             return BankResult(op.account, balance, None, balance)
-        if balance_to + op.amount > BANK_BALANCE_MAX:
-            return BankResult(op.account, balance, "full", balance_to)
+        if to_balance + op.amount > BANK_BALANCE_MAX:
+            return BankResult(op.account, balance, "full", to_balance)
         balance -= op.amount
-        balance_to += op.amount
+        to_balance += op.amount
         accounts.writable(op.account)[op.account] = balance
-        accounts.writable(op.to)[op.to] = balance_to
-        return BankResult(op.account, balance, None, balance_to)
+        accounts.writable(op.to)[op.to] = to_balance
+        return BankResult(op.account, balance, None, to_balance)

@@ -12,35 +12,35 @@ AMOUNT_MAX: Final = 10_000
 """The largest generated amount, inclusive. [lab 5]"""
 
 
-class Workload:
+class BankWorkload:
     """An infinite source of transactions with uniformly distributed kinds, accounts and amounts."""
 
     def __init__(self, seed: int, process: int = 0) -> None:
         """Seed the generator from the benchmark's `seed` and the client index `process`."""
-        self._bits = Random(f"{seed}/{process}").getrandbits
+        self._getrandbits = Random(f"{seed}/{process}").getrandbits
 
-    def next(self) -> BankOp:
+    def next_position(self) -> BankOp:
         """Generate a transaction.
 
         The inlined rejection sampling matches `Random.randrange` but is five times faster.
         """
-        draw_bits = self._bits
-        while (kind := draw_bits(_KIND_BITS)) >= _KINDS:
+        getrandbits = self._getrandbits
+        while (kind := getrandbits(_KIND_BITS)) >= _KIND_COUNT:
             pass
-        while (account := draw_bits(_ACCOUNT_BITS)) > ACCOUNT_MAX:
+        while (account := getrandbits(_ACCOUNT_BITS)) > ACCOUNT_MAX:
             pass
         if kind == BALANCE:
             return BankOp(kind, account)
-        while (amount := draw_bits(_AMOUNT_BITS)) > AMOUNT_MAX:
+        while (amount := getrandbits(_AMOUNT_BITS)) > AMOUNT_MAX:
             pass
         if kind != TRANSFER:
             return BankOp(kind, account, amount)
-        while (to := draw_bits(_ACCOUNT_BITS)) > ACCOUNT_MAX:
+        while (to := getrandbits(_ACCOUNT_BITS)) > ACCOUNT_MAX:
             pass
         return BankOp(kind, account, amount, to)
 
 
-_KINDS: Final = len(KIND_NAMES)
-_KIND_BITS: Final = _KINDS.bit_length()
+_KIND_COUNT: Final = len(KIND_NAMES)
+_KIND_BITS: Final = _KIND_COUNT.bit_length()
 _ACCOUNT_BITS: Final = (ACCOUNT_MAX + 1).bit_length()
 _AMOUNT_BITS: Final = (AMOUNT_MAX + 1).bit_length()

@@ -20,9 +20,9 @@ from paxos_twisted.apps.chat.limits import (
     CHAT_ROOM_MESSAGES_MAX,
     CHAT_ROOMS_LISTED_MAX,
 )
-from paxos_twisted.apps.names import is_name
-from paxos_twisted.apps.row_validation import WrongRow, are_counts
-from paxos_twisted.statemachine.application import Application, Footprint, Number
+from paxos_twisted.apps.names import is_valid_name
+from paxos_twisted.apps.row_validation import InvalidRow, are_valid_counters
+from paxos_twisted.statemachine.application import Application, Footprint, MetricSpec
 from paxos_twisted.statemachine.table import Table
 from paxos_twisted.statemachine.users import SPEAK_AS
 
@@ -38,7 +38,7 @@ class Post(msgspec.Struct, array_like=True, tag=0, frozen=True, gc=False, forbid
     id: MessageId
     author: Annotated[str, Meta(max_length=CHAT_AUTHOR_CHARACTERS_MAX)]
     body: Annotated[str, Meta(max_length=CHAT_BODY_CHARACTERS_MAX)]
-    at: int = 0
+    timestamp_ms: int = 0
     """The proposal time in Unix milliseconds. The proposer overwrites the client's value."""
 
 
@@ -74,7 +74,7 @@ class Message(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """A message as stored in a room and delivered to subscribers."""
 
     id: MessageId
-    at: int
+    timestamp_ms: int
     author: str
     body: str
 
@@ -92,27 +92,27 @@ class Page(msgspec.Struct, array_like=True, tag=1, frozen=True):
     first: int
     """The position of `messages[0]`."""
     messages: tuple[Message, ...]
-    kept: int
+    oldest: int
     """The position of the room's oldest retained message."""
-    end: int
+    end_position: int
     """The position that the room's next message will get."""
 
 
-class RoomLine(msgspec.Struct, array_like=True, frozen=True, gc=False):
+class RoomSummary(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """An entry in a room listing."""
 
     name: str
-    kept: int
-    end: int
-    at: int
+    oldest: int
+    end_position: int
+    timestamp_ms: int
     """The proposal time of the room's latest message, in Unix milliseconds."""
 
 
 class RoomList(msgspec.Struct, array_like=True, tag=2, frozen=True):
     """One page of rooms, sorted by name."""
 
-    rooms: tuple[RoomLine, ...]
-    is_all: bool
+    rooms: tuple[RoomSummary, ...]
+    is_last_page: bool
 
 
 class ChatError(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False):
@@ -135,13 +135,13 @@ ChatResult = Posted | Page | RoomList | ChatError | Removed
 class Room(msgspec.Struct, array_like=True, gc=False):
     """The stored state of a room, excluding its messages."""
 
-    kept: int
+    oldest: int
     """The position of the oldest retained message."""
-    end: int
+    end_position: int
     """The position of the next message. It is never less than `oldest`."""
     bytes: int
     """The sum of `message_size` over the retained messages."""
-    at: int
+    timestamp_ms: int
 
 
 class Chat(Application):
@@ -159,65 +159,71 @@ class Chat(Application):
     result_type = ChatResult
     read_types = (History, Rooms)
     event_type = Message
-    stamps = True
+    uses_timestamps = True
 
-    numbers = (
-        Number("chat_rooms", "Rooms."),
-        Number("chat_messages", "Messages that the rooms keep."),
-        Number("chat_messages_posted_total", "Messages put into rooms since this node started."),
+    metrics = (
+        MetricSpec("chat_rooms", "Number of chat rooms."),
+        MetricSpec("chat_messages", "Messages retained across all rooms."),
+        MetricSpec("chat_messages_posted_total", "Total messages posted since this node started."),
     )
 
     def __init__(self) -> None:
         self.rooms: Table[str, Room] = Table("rooms", tuple[str, Room])
         self.messages: Table[tuple[str, int], Message] = Table("messages", tuple[tuple[str, int], Message])
         self.ids: Table[tuple[str, bytes], int] = Table("ids", tuple[tuple[str, bytes], int])
-        self.horizon: Table[int, int] = Table("horizon", tuple[int, int])
+        self.watermark: Table[int, int] = Table("horizon", tuple[int, int])
         """The first position for new rooms, stored under key 0. The table is empty until a room is removed."""
-        self.bytes = 0
+        self.total_bytes = 0
         """The size of all retained messages. It is derived from the state and not replicated."""
-        self.posted = 0
+        self.post_count = 0
         """Messages posted since this replica started. The count is only for metrics and is not replicated."""
 
     def tables(self) -> Iterable[Table[Any, Any]]:
-        return self.rooms, self.messages, self.ids, self.horizon
+        return self.rooms, self.messages, self.ids, self.watermark
 
-    def derive(self) -> None:
-        self.bytes = sum(room.bytes for part in self.rooms.parts for room in part.values())
+    def rebuild_indexes(self) -> None:
+        self.total_bytes = sum(room.bytes for shard in self.rooms.shards for room in shard.values())
 
-    def wrong_rows(self) -> Iterator[WrongRow]:
+    def find_invalid_rows(self) -> Iterator[InvalidRow]:
         for name, room in self.rooms.items():
-            if not (0 < len(name) <= CHAT_ROOM_CHARACTERS_MAX and is_name(name)):
-                yield self.rooms, name, "no room can have this name"
-            if not (are_counts(room.kept) and 0 <= room.end - room.kept <= CHAT_ROOM_MESSAGES_MAX):
-                yield self.rooms, name, f"its positions must be those of at most {CHAT_ROOM_MESSAGES_MAX} messages"
-            keys = [(name, position) for position in range(room.kept, room.end)]
-            yield from ((self.messages, key, "it is missing") for key in keys if self.messages.get(key) is None)
-            if room.bytes != (size := sum(size_of(self.messages[key]) for key in keys)):
-                yield self.rooms, name, f"its messages count for {size} bytes, not for {room.bytes}"
+            if not (0 < len(name) <= CHAT_ROOM_CHARACTERS_MAX and is_valid_name(name)):
+                yield self.rooms, name, "invalid room name"
+            if not (are_valid_counters(room.oldest) and 0 <= room.end_position - room.oldest <= CHAT_ROOM_MESSAGES_MAX):
+                yield self.rooms, name, f"the position range must span 0 to {CHAT_ROOM_MESSAGES_MAX} messages"
+            keys = [(name, position) for position in range(room.oldest, room.end_position)]
+            yield from (
+                (self.messages, key, "the message is missing") for key in keys if self.messages.get(key) is None
+            )
+            if room.bytes != (size := sum(message_size(self.messages[key]) for key in keys)):
+                yield self.rooms, name, f"the recorded size is {room.bytes} bytes, but the messages total {size}"
         for (name, position), message in self.messages.items():
-            if (its := self.rooms.get(name)) is None or not its.kept <= position < its.end:
-                yield self.messages, (name, position), "no room keeps it"
+            if (parent := self.rooms.get(name)) is None or not parent.oldest <= position < parent.end_position:
+                yield self.messages, (name, position), "the message is not in any room's retained range"
             if self.ids.get((name, message.id)) != position:
-                yield self.messages, (name, position), "the table ids must have its position"
+                yield self.messages, (name, position), "the ids table has no matching position"
             if len(message.author) > CHAT_AUTHOR_CHARACTERS_MAX or len(message.body) > CHAT_BODY_CHARACTERS_MAX:
-                yield self.messages, (name, position), "its author or its text is too long"
-        for (name, its_id), position in self.ids.items():
-            if (meant := self.messages.get((name, position))) is None or meant.id != its_id or len(its_id) != 16:
-                yield self.ids, (name, its_id), "it must be the id of that message, 16 bytes"
-        for key, position in self.horizon.items():
-            if key or not are_counts(position):
-                yield self.horizon, key, "there is one row, 0, with a position"
+                yield self.messages, (name, position), "the author or body is too long"
+        for (name, message_id), position in self.ids.items():
+            if (
+                (indexed := self.messages.get((name, position))) is None
+                or indexed.id != message_id
+                or len(message_id) != 16
+            ):
+                yield self.ids, (name, message_id), "the ID must be 16 bytes long and match the message"
+        for key, position in self.watermark.items():
+            if key or not are_valid_counters(position):
+                yield self.watermark, key, "expected a single row with key 0 and a valid position"
 
-    def needs(self, op: ChatOp) -> Sequence[str]:
+    def required_permissions(self, op: ChatOp) -> Sequence[str]:
         """Allow any user to read, and to post under their own name. Removing a room requires `moderator`."""
         if type(op) is Post:
             return (SPEAK_AS + op.author,)
         return ("moderator",) if type(op) is Remove else ()
 
-    def needs_to_follow(self, topic: str) -> Sequence[str]:
+    def subscribe_permissions(self, topic: str) -> Sequence[str]:
         return ()
 
-    def price(self, op: ChatOp) -> int:
+    def cost(self, op: ChatOp) -> int:
         """Estimate the cost of `op`. A post's cost grows with its length, because it may evict many short messages."""
         if type(op) is Post:
             return 1 + len(op.body) // 16
@@ -225,23 +231,23 @@ class Chat(Application):
             return CHAT_ROOM_MESSAGES_MAX // 2
         return 5 + op.limit // 5 if type(op) is History else 30
 
-    def grows(self, op: ChatOp) -> bool:
+    def may_grow_state(self, op: ChatOp) -> bool:
         return type(op) is Post
 
-    def adds(self, op: ChatOp) -> bool:
+    def would_grow_state(self, op: ChatOp) -> bool:
         """Return whether `op` would add a message without evicting one."""
         if type(op) is not Post:
             return False
         room = self.rooms.get(op.room)
-        if room is None or room.end - room.kept >= CHAT_ROOM_MESSAGES_MAX:
+        if room is None or room.end_position - room.oldest >= CHAT_ROOM_MESSAGES_MAX:
             return room is None
-        return room.bytes + size_of(Message(op.id, op.at, op.author, op.body)) <= CHAT_ROOM_BYTES_MAX
+        return room.bytes + message_size(Message(op.id, op.timestamp_ms, op.author, op.body)) <= CHAT_ROOM_BYTES_MAX
 
     def size(self) -> int:
-        return super().size() + self.bytes
+        return super().size() + self.total_bytes
 
-    def measure(self) -> tuple[int, int, int]:
-        return len(self.rooms), len(self.messages), self.posted
+    def collect_metrics(self) -> tuple[int, int, int]:
+        return len(self.rooms), len(self.messages), self.post_count
 
     def outcome(self, result: ChatResult) -> str:
         return "rejected" if type(result) is ChatError else "ok"
@@ -253,7 +259,7 @@ class Chat(Application):
         return Footprint((op.room,), writes=isinstance(op, Post))
 
     def stamp(self, op: ChatOp, now_ms: int) -> ChatOp:
-        return msgspec.structs.replace(op, at=now_ms) if type(op) is Post else op
+        return msgspec.structs.replace(op, timestamp_ms=now_ms) if type(op) is Post else op
 
     def apply(self, op: ChatOp, client: int) -> ChatResult:
         if type(op) is Post:
@@ -265,88 +271,91 @@ class Chat(Application):
         assert type(op) is Remove
         return self._remove(op)
 
-    def feeds_of(self, op: ChatOp, result: ChatResult) -> Sequence[str]:
+    def affected_topics(self, op: ChatOp, result: ChatResult) -> Sequence[str]:
         return (op.room,) if type(op) is Post and type(result) is Posted else ()
 
-    def read_feed(self, topic: str, start: int, limit: int) -> tuple[int, Sequence[Message]]:
+    def read_events(self, topic: str, start: int, limit: int) -> tuple[int, Sequence[Message]]:
         room = self.rooms.get(topic)
         if room is None:
             return max(start, 0), ()
         if start < 0:
-            start = max(room.end + start, 0)
-        start = max(start, room.kept)
-        stop = min(start + limit, room.end)
+            start = max(room.end_position + start, 0)
+        start = max(start, room.oldest)
+        stop = min(start + limit, room.end_position)
         return start, [self.messages[topic, position] for position in range(start, stop)]
 
     def _post(self, op: Post) -> Posted | ChatError:
         name = op.room
-        known = self.ids.get((name, op.id))
-        if known is not None:  # A retry from another session.
-            return Posted(known)
-        room = self.rooms.change(name)
+        existing_position = self.ids.get((name, op.id))
+        if existing_position is not None:  # A retry from another session.
+            return Posted(existing_position)
+        room = self.rooms.get_for_update(name)
         if room is None:
-            if not is_name(name):
+            if not is_valid_name(name):
                 return ChatError("name")
-            first = self.horizon.get(0) or 0
+            first = self.watermark.get(0) or 0
             self.rooms.writable(name)[name] = room = Room(first, first, 0, 0)
-        message = Message(op.id, op.at, op.author, op.body)
-        position = room.end
+        message = Message(op.id, op.timestamp_ms, op.author, op.body)
+        position = room.end_position
         self.messages.writable((name, position))[name, position] = message
         self.ids.writable((name, op.id))[name, op.id] = position
-        room.end += 1
-        size = size_of(message)
+        room.end_position += 1
+        size = message_size(message)
         room.bytes += size
-        self.bytes += size
-        room.at = op.at
-        while room.kept < position and (
-            room.end - room.kept > CHAT_ROOM_MESSAGES_MAX or room.bytes > CHAT_ROOM_BYTES_MAX
+        self.total_bytes += size
+        room.timestamp_ms = op.timestamp_ms
+        while room.oldest < position and (
+            room.end_position - room.oldest > CHAT_ROOM_MESSAGES_MAX or room.bytes > CHAT_ROOM_BYTES_MAX
         ):
-            self._forget_oldest(name, room)
-        self.posted += 1
+            self._evict_oldest(name, room)
+        self.post_count += 1
         return Posted(position)
 
     def _remove(self, op: Remove) -> Removed | ChatError:
         name = op.room
-        room = self.rooms.change(name)
+        room = self.rooms.get_for_update(name)
         if room is None:
             return ChatError("unknown")
-        count = room.end - room.kept
+        count = room.end_position - room.oldest
         for _ in range(count):
-            self._forget_oldest(name, room)
-        self.horizon.writable(0)[0] = max(self.horizon.get(0) or 0, room.end)
+            self._evict_oldest(name, room)
+        self.watermark.writable(0)[0] = max(self.watermark.get(0) or 0, room.end_position)
         self.rooms.pop(name)
         return Removed(count)
 
-    def _forget_oldest(self, name: str, room: Room) -> None:
-        key = name, room.kept
+    def _evict_oldest(self, name: str, room: Room) -> None:
+        key = name, room.oldest
         message = self.messages.pop(key)
         self.ids.pop((name, message.id))
-        size = size_of(message)
+        size = message_size(message)
         room.bytes -= size
-        self.bytes -= size
-        room.kept += 1
+        self.total_bytes -= size
+        room.oldest += 1
 
     def _history(self, op: History) -> Page:
         room = self.rooms.get(op.room)
         if room is None:
             return Page(max(op.start, 0), (), 0, 0)
-        first, messages = self.read_feed(op.room, op.start, op.limit)
+        first, messages = self.read_events(op.room, op.start, op.limit)
         size = count = 0
         for message in messages:
-            size += size_of(message)
+            size += message_size(message)
             if count and size > CHAT_PAGE_BYTES:
                 break
             count += 1
-        return Page(first, tuple(messages[:count]), room.kept, room.end)
+        return Page(first, tuple(messages[:count]), room.oldest, room.end_position)
 
     def _list(self, op: Rooms) -> RoomList:
-        behind = (row for row in self.rooms.walk(op.after) if row[0] != op.after)
-        lines = tuple(
-            [RoomLine(name, room.kept, room.end, room.at) for name, room in islice(behind, CHAT_ROOMS_LISTED_MAX)]
+        remaining = (row for row in self.rooms.scan(op.after) if row[0] != op.after)
+        summaries = tuple(
+            [
+                RoomSummary(name, room.oldest, room.end_position, room.timestamp_ms)
+                for name, room in islice(remaining, CHAT_ROOMS_LISTED_MAX)
+            ]
         )
-        return RoomList(lines, next(behind, None) is None)
+        return RoomList(summaries, next(remaining, None) is None)
 
 
-def size_of(message: Message) -> int:
+def message_size(message: Message) -> int:
     """Return a message's accounted size in bytes: its author and body plus a fixed overhead."""
     return len(message.author.encode()) + len(message.body.encode()) + 48

@@ -2,7 +2,13 @@
 
 from typing import Final
 
-from paxos_twisted.common.limits import CLIENT_FRAME_BYTES_MAX, COMMAND_BYTES_MAX, LIMITS, ROW_BYTES, STATE_EXCESS_MIB
+from paxos_twisted.common.limits import (
+    CLIENT_FRAME_BYTES_MAX,
+    COMMAND_BYTES_MAX,
+    LIMITS,
+    ROW_OVERHEAD_BYTES,
+    STATE_QUOTA_OVERSHOOT_MIB,
+)
 
 KV_KEY_BYTES_MAX: Final = 512
 """Maximum size of a key in UTF-8. Keys are compared often and appear in listings, logs and reports."""
@@ -21,5 +27,5 @@ JSON escaping can make a page six times larger, and the result must still fit in
 
 assert 2 * KV_VALUE_BYTES_MAX + KV_KEY_BYTES_MAX < COMMAND_BYTES_MAX
 assert KV_KEY_BYTES_MAX + KV_VALUE_BYTES_MAX <= KV_PAGE_BYTES_MAX
-assert LIMITS.shards * (KV_KEY_BYTES_MAX + KV_VALUE_BYTES_MAX + ROW_BYTES) <= STATE_EXCESS_MIB * 2**20
+assert LIMITS.shards * (KV_KEY_BYTES_MAX + KV_VALUE_BYTES_MAX + ROW_OVERHEAD_BYTES) <= STATE_QUOTA_OVERSHOOT_MIB * 2**20
 assert 6 * KV_PAGE_BYTES_MAX < CLIENT_FRAME_BYTES_MAX

@@ -38,51 +38,51 @@ class KvWorkload:
         self._process = process
         self._kinds, self._shares = zip(*options["mix"].items(), strict=True)
         self._value_size: int = options["value_size"]
-        self._keys: int = options["keys"]
-        self._conflicts: float | None = options.get("conflicts")
+        self._key_count: int = options["keys"]
+        self._conflict_percent: float | None = options.get("conflicts")
         is_zipf = options.get("distribution") == ZIPF
-        self._ranks = zipf_ranks(self._keys, options["skew"]) if is_zipf else None
-        self._written = 0
-        self._last: tuple[str, bytes] | None = None
+        self._cumulative_weights = compute_zipf_weights(self._key_count, options["skew"]) if is_zipf else None
+        self._write_count = 0
+        self._last_write: tuple[str, bytes] | None = None
 
-    def next(self) -> KvOp:
+    def next_position(self) -> KvOp:
         (kind,) = self._rng.choices(self._kinds, self._shares)
         match kind:
             case "get":
-                return Get(self._key())
+                return Get(self._choose_key())
             case "put":
-                key = self._key()
-                self._last = key, self._value()
-                return Put(*self._last)
+                key = self._choose_key()
+                self._last_write = key, self._next_value()
+                return Put(*self._last_write)
             case "delete":
-                return Delete(self._key())
+                return Delete(self._choose_key())
             case "list":
-                key = self._key()
+                key = self._choose_key()
                 return List(key[:-1] or key, limit=LIST_LIMIT)
         # Half of the comparisons expect this client's last write, so they succeed unless the key has changed since.
-        if self._last is not None and self._rng.random() < 0.5:
-            key, expected = self._last
-            self._last = key, self._value()
-            return CompareAndSet(key, expected, self._last[1])
-        return CompareAndSet(self._key(), None, self._value())
+        if self._last_write is not None and self._rng.random() < 0.5:
+            key, expected = self._last_write
+            self._last_write = key, self._next_value()
+            return CompareAndSet(key, expected, self._last_write[1])
+        return CompareAndSet(self._choose_key(), None, self._next_value())
 
-    def _key(self) -> str:
+    def _choose_key(self) -> str:
         rng = self._rng
-        if self._conflicts is not None:
-            if rng.random() * 100 < self._conflicts:
+        if self._conflict_percent is not None:
+            if rng.random() * 100 < self._conflict_percent:
                 return HOT_KEY
-            return f"c{self._process}/{rng.randrange(self._keys)}"
-        if self._ranks is None:
-            return f"k{rng.randrange(self._keys)}"
-        return f"k{bisect_right(self._ranks, rng.randrange(self._ranks[-1]))}"
+            return f"c{self._process}/{rng.randrange(self._key_count)}"
+        if self._cumulative_weights is None:
+            return f"k{rng.randrange(self._key_count)}"
+        return f"k{bisect_right(self._cumulative_weights, rng.randrange(self._cumulative_weights[-1]))}"
 
-    def _value(self) -> bytes:
-        self._written += 1
-        return f"{self._process}.{self._written} ".ljust(self._value_size, ".")[: self._value_size].encode()
+    def _next_value(self) -> bytes:
+        self._write_count += 1
+        return f"{self._process}.{self._write_count} ".ljust(self._value_size, ".")[: self._value_size].encode()
 
 
 @lru_cache(maxsize=4)
-def zipf_ranks(keys: int, skew: float) -> tuple[int, ...]:
+def compute_zipf_weights(keys: int, skew: float) -> tuple[int, ...]:
     """Return cumulative weights that select key `i` in proportion to `1 / (i + 1) ** skew`.
 
     The weights are integers, so that a seed selects the same keys on hosts with different floating-point rounding.

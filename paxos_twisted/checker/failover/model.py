@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, field
 
-NOBODY = -1
+NO_LEADER = -1
 """Sentinel leader ID for a node that knows of no leader."""
 
 
@@ -11,13 +11,13 @@ class Step:
     """A step in a client's search for an available node. See `docs/linearizability.md`."""
 
     time_ns: int
-    what: str
+    action: str
     address: str = ""
     cause: str = ""
 
 
 @dataclass(frozen=True)
-class Wait:
+class ClientOutage:
     """An interval during which a client was waiting for a reply and received none."""
 
     client: str
@@ -30,7 +30,7 @@ class Wait:
     steps: tuple[Step, ...] = ()
 
     @property
-    def length_ns(self) -> int:
+    def duration_ns(self) -> int:
         """The length of the outage."""
         return self.end_ns - self.start_ns
 
@@ -51,17 +51,17 @@ class Event:
 class Fault:
     """An injected fault, which took effect at some point between `start_ns` and `done_ns`."""
 
-    begun_ns: int
+    start_ns: int
     done_ns: int
     nodes: frozenset[int] = frozenset()
     """IDs of the affected nodes."""
 
 
 @dataclass(frozen=True)
-class Facts:
+class OutageContext:
     """A client outage and the data needed to explain it."""
 
-    wait: Wait
+    outage: ClientOutage
     events: tuple[Event, ...]
     """Events from all nodes, in time order."""
     fault: Fault | None = None

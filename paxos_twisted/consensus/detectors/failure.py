@@ -33,33 +33,33 @@ class FailureDetector:
 
     def __init__(self, node: NodeId, members: Iterable[NodeId], delay_ms: int, delta_ms: int) -> None:
         self.node = node
-        self.others = tuple(sorted(member for member in members if member != node))
+        self.peers = tuple(sorted(member for member in members if member != node))
         self.delay_ms = delay_ms
         self.delta_ms = delta_ms
         self._delay_max_ms = DELAY_GROWTH_MAX * delay_ms
-        self._heard_ms: dict[NodeId, int] = dict.fromkeys(self.others, 0)
+        self._last_reply_ms: dict[NodeId, int] = dict.fromkeys(self.peers, 0)
         self.suspected: set[NodeId] = set()
-        self._dead: set[NodeId] = set()
+        self._crashed: set[NodeId] = set()
 
     def start(self, now_ms: int) -> None:
         """Start every peer's timeout at `now_ms`."""
-        self._heard_ms = dict.fromkeys(self.others, now_ms)
+        self._last_reply_ms = dict.fromkeys(self.peers, now_ms)
 
     def on_reply(self, node: NodeId, now_ms: int) -> Restored | None:
         """Record a heartbeat reply, and return an event if it clears a suspicion."""
-        self._heard_ms[node] = now_ms
+        self._last_reply_ms[node] = now_ms
         if node not in self.suspected:
             return None
         self.suspected.discard(node)
-        if node in self._dead:
-            self._dead.discard(node)  # The suspicion was correct, so keep the timeout.
+        if node in self._crashed:
+            self._crashed.discard(node)  # The suspicion was correct, so keep the timeout.
         else:
             self.delay_ms = min(self.delay_ms + self.delta_ms, self._delay_max_ms)
         return Restored(node, self.delay_ms)
 
     def on_refused(self, node: NodeId) -> Suspected | None:
         """Suspect a peer that refuses connections, and return an event unless it was already suspected."""
-        self._dead.add(node)
+        self._crashed.add(node)
         if node in self.suspected:
             return None
         self.suspected.add(node)
@@ -67,16 +67,18 @@ class FailureDetector:
 
     def check(self, now_ms: int) -> list[Suspected]:
         """Suspect the peers that have timed out and return the new suspicions. Call this periodically."""
-        late = [
-            node for node in self.others if node not in self.suspected and self.silence_ms(node, now_ms) > self.delay_ms
+        timed_out = [
+            node
+            for node in self.peers
+            if node not in self.suspected and self.ms_since_reply(node, now_ms) > self.delay_ms
         ]
-        self.suspected.update(late)
-        return [Suspected(node, "timeout", self.silence_ms(node, now_ms)) for node in late]
+        self.suspected.update(timed_out)
+        return [Suspected(node, "timeout", self.ms_since_reply(node, now_ms)) for node in timed_out]
 
-    def silence_ms(self, node: NodeId, now_ms: int) -> int:
+    def ms_since_reply(self, node: NodeId, now_ms: int) -> int:
         """Return the time since the last reply from `node`, or 0 for the local node."""
-        return 0 if node == self.node else now_ms - self._heard_ms[node]
+        return 0 if node == self.node else now_ms - self._last_reply_ms[node]
 
     def connected(self) -> frozenset[NodeId]:
         """Return the unsuspected nodes, including this one."""
-        return frozenset(node for node in self.others if node not in self.suspected) | {self.node}
+        return frozenset(node for node in self.peers if node not in self.suspected) | {self.node}

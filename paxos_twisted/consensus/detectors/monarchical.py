@@ -16,12 +16,12 @@ class MonarchicalDetector:
         self._members = tuple(sorted(member for member in members if member >= 0))
         self._suspected: set[NodeId] = set()
         self._subscribers: list[Callable[[NodeId], None]] = []
-        self.leader = self._highest()
+        self.leader = self._highest_unsuspected()
         """The highest unsuspected ID, or `NO_NODE` if all nodes are suspected."""
 
-    def subscribe(self, trust: Callable[[NodeId], None]) -> None:
+    def subscribe(self, callback: Callable[[NodeId], None]) -> None:
         """Call `callback(leader)` on every future leader change."""
-        self._subscribers.append(trust)
+        self._subscribers.append(callback)
 
     def suspect(self, node: NodeId) -> None:
         """Mark `node` as suspected and update the leader."""
@@ -33,12 +33,12 @@ class MonarchicalDetector:
         self._suspected.discard(node)
         self._publish()
 
-    def _highest(self) -> NodeId:
+    def _highest_unsuspected(self) -> NodeId:
         return max((node for node in self._members if node not in self._suspected), default=NO_NODE)
 
     def _publish(self) -> None:
-        leader = self._highest()
+        leader = self._highest_unsuspected()
         if leader != self.leader:
             self.leader = leader
-            for trust in self._subscribers:
-                trust(leader)
+            for callback in self._subscribers:
+                callback(leader)

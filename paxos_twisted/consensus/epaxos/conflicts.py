@@ -33,7 +33,7 @@ from collections.abc import Iterable, Iterator, Sequence
 import msgspec
 
 from paxos_twisted.common.types import NO_SLOT, Slot
-from paxos_twisted.consensus.epaxos.interference import Access, Key
+from paxos_twisted.consensus.epaxos.interference import AccessSet, Key
 from paxos_twisted.consensus.epaxos.messages import Deps
 
 
@@ -47,13 +47,13 @@ class ConflictIndex:
     __slots__ = (
         "_all_reads",
         "_all_writes",
-        "_is_forgetting",
+        "_any_access",
+        "_any_writes",
+        "_is_evicting",
         "_keys",
         "_n",
-        "_some_writes",
-        "_sweep",
-        "_top",
-        "blind",
+        "_sweep_cursor",
+        "evicted",
         "floor",
         "promised",
         "settled",
@@ -65,156 +65,161 @@ class ConflictIndex:
         # followed by the highest seq of the readers and of the writers.
         self._keys: dict[Key, list[int]] = {}
         # Each summary vector has n latest slots, n latest executed slots and the highest seq.
-        self._all_reads = _vector(n)  # Instances that read every key.
-        self._all_writes = _vector(n)  # Instances that interfere with everything.
-        self._some_writes = _vector(n)  # Instances that write any application key.
-        self._top = _vector(n)  # All instances except no-ops.
-        self._sweep: Iterator[Key] = iter(())
-        self._is_forgetting = False  # True from `start_eviction` until the sweep completes.
+        self._all_reads = _make_vector(n)  # Instances that read every key.
+        self._all_writes = _make_vector(n)  # Instances that interfere with everything.
+        self._any_writes = _make_vector(n)  # Instances that write any application key.
+        self._any_access = _make_vector(n)  # All instances except no-ops.
+        self._sweep_cursor: Iterator[Key] = iter(())
+        self._is_evicting = False  # True from `start_eviction` until the sweep completes.
         self.settled: list[int] = [NO_SLOT] * n
         """Minimum dependencies of new local instances, which ignore the `seq` of instances up to here."""
         self.promised: list[int] = [NO_SLOT] * n
         """Minimum dependencies that this replica pre-accepts unchanged."""
         self.floor: list[int] = [NO_SLOT] * n
         """The bound at or below which keys are dropped. Like the other vectors, it never decreases."""
-        self.blind: list[int] = [NO_SLOT] * n
+        self.evicted: list[int] = [NO_SLOT] * n
         """The bound up to which keys were evicted to limit memory. Conflicts below it cannot be determined."""
 
     def __len__(self) -> int:
         """Return the number of indexed keys."""
         return len(self._keys)
 
-    def add(self, replica: int, slot: Slot, seq: int, access: Access) -> None:
+    def add(self, replica: int, slot: Slot, seq: int, access: AccessSet) -> None:
         """Index an instance or raise its `seq`. This is idempotent, and entries never decrease."""
         n = self._n
-        for vector in self._vectors_of(access):
+        for vector in self._vectors_to_update(access):
             if slot > vector[replica]:
                 vector[replica] = slot
             if seq > vector[-1]:
                 vector[-1] = seq
         keys = self._keys
-        for place, last, touched in ((replica, 4 * n, access.reads), (n + replica, 4 * n + 1, access.writes)):
-            for key in touched:
+        for slot_index, seq_index, accessed_keys in (
+            (replica, 4 * n, access.reads),
+            (n + replica, 4 * n + 1, access.writes),
+        ):
+            for key in accessed_keys:
                 entry = keys.get(key)
                 if entry is None:
                     entry = keys[key] = [NO_SLOT] * (4 * n) + [0, 0]
-                if slot > entry[place]:
-                    entry[place] = slot
-                if seq > entry[last]:
-                    entry[last] = seq
+                if slot > entry[slot_index]:
+                    entry[slot_index] = slot
+                if seq > entry[seq_index]:
+                    entry[seq_index] = seq
 
-    def on_executed(self, replica: int, slot: Slot, access: Access) -> None:
+    def on_executed(self, replica: int, slot: Slot, access: AccessSet) -> None:
         """Record the local execution of an indexed instance."""
         n, keys = self._n, self._keys
-        for vector in self._vectors_of(access):
+        for vector in self._vectors_to_update(access):
             if slot > vector[n + replica]:
                 vector[n + replica] = slot
-        for place, touched in ((2 * n + replica, access.reads), (3 * n + replica, access.writes)):
-            for key in touched:
+        for slot_index, accessed_keys in ((2 * n + replica, access.reads), (3 * n + replica, access.writes)):
+            for key in accessed_keys:
                 entry = keys.get(key)
-                if entry is not None and slot > entry[place]:
-                    entry[place] = slot
+                if entry is not None and slot > entry[slot_index]:
+                    entry[slot_index] = slot
 
-    def attributes(self, replica: int, access: Access, deps: Deps, seq: int, executed: Deps) -> tuple[Deps, int]:
+    def merge_attributes(
+        self, replica: int, access: AccessSet, deps: Deps, seq: int, executed: Deps
+    ) -> tuple[Deps, int]:
         """Return the proposed `deps` and `seq`, raised to cover locally known interfering instances.
 
         The `seq` of instances in `executed` is ignored. The dependency on the command leader's own log is left
         unchanged, because the command leader already orders its own instances.
         """
-        if access.is_nothing:
+        if access.is_empty:
             return deps, seq
-        found = list(deps)
-        _merge(found, self.promised)
-        highest = self._interfering(access, found, executed)
-        found[replica] = deps[replica]
-        return tuple(found), max(seq, highest + 1)
+        latest_slots = list(deps)
+        _merge(latest_slots, self.promised)
+        max_seq = self._collect_conflicts(access, latest_slots, executed)
+        latest_slots[replica] = deps[replica]
+        return tuple(latest_slots), max(seq, max_seq + 1)
 
-    def first_attributes(self, replica: int, slot: Slot, access: Access) -> tuple[Deps, int]:
+    def initial_attributes(self, replica: int, slot: Slot, access: AccessSet) -> tuple[Deps, int]:
         """Return the `deps` and `seq` that a command leader proposes for a new instance."""
-        found = list(self.settled)
-        highest = 0 if access.is_nothing else self._interfering(access, found, self.settled)
-        found[replica] = min(found[replica], slot - 1)
-        return tuple(found), highest + 1
+        latest_slots = list(self.settled)
+        max_seq = 0 if access.is_empty else self._collect_conflicts(access, latest_slots, self.settled)
+        latest_slots[replica] = min(latest_slots[replica], slot - 1)
+        return tuple(latest_slots), max_seq + 1
 
-    def newest(self, access: Access) -> list[int]:
+    def latest_conflicts(self, access: AccessSet) -> list[int]:
         """Return each replica's latest slot that interferes with `access`."""
-        found = [NO_SLOT] * self._n
-        self._interfering(access, found, self.settled)
-        return found
+        latest_slots = [NO_SLOT] * self._n
+        self._collect_conflicts(access, latest_slots, self.settled)
+        return latest_slots
 
-    def newest_executed(self, access: Access) -> list[int]:
+    def latest_executed_conflicts(self, access: AccessSet) -> list[int]:
         """Return each replica's latest locally executed slot that interferes with `access`."""
         n, keys = self._n, self._keys
-        found = [NO_SLOT] * n
-        for vector in self._vectors_against(access):
-            _merge(found, vector[n : 2 * n])
+        latest_slots = [NO_SLOT] * n
+        for vector in self._conflicting_vectors(access):
+            _merge(latest_slots, vector[n : 2 * n])
         for key in access.keys:
             entry = keys.get(key)
             if entry is not None:
-                _merge(found, entry[3 * n : 4 * n])
+                _merge(latest_slots, entry[3 * n : 4 * n])
                 if key in access.writes:
-                    _merge(found, entry[2 * n : 3 * n])
-        return found
+                    _merge(latest_slots, entry[2 * n : 3 * n])
+        return latest_slots
 
-    def _interfering(self, access: Access, found: list[int], done: Sequence[int]) -> int:
+    def _collect_conflicts(self, access: AccessSet, latest_slots: list[int], executed: Sequence[int]) -> int:
         """Raise `latest_slots` to cover conflicts, and return the highest `seq` of entries beyond `executed`."""
         n, keys = self._n, self._keys
-        highest = 0
-        for vector in self._vectors_against(access):
-            _merge(found, vector)
-            if vector[-1] > highest and _is_open(vector, done):
-                highest = vector[-1]
-        columns = range(n)
+        max_seq = 0
+        for vector in self._conflicting_vectors(access):
+            _merge(latest_slots, vector)
+            if vector[-1] > max_seq and _has_unexecuted(vector, executed):
+                max_seq = vector[-1]
+        replicas = range(n)
         for key in access.reads:
             entry = keys.get(key)
             if entry is not None:
-                for column in columns:
-                    slot = entry[n + column]
-                    if slot > found[column]:
-                        found[column] = slot
-                if entry[-1] > highest and _is_open(entry[n:], done):
-                    highest = entry[-1]
-        last: list[int] | None = None
+                for replica in replicas:
+                    slot = entry[n + replica]
+                    if slot > latest_slots[replica]:
+                        latest_slots[replica] = slot
+                if entry[-1] > max_seq and _has_unexecuted(entry[n:], executed):
+                    max_seq = entry[-1]
+        previous_entry: list[int] | None = None
         for key in access.writes:
             entry = keys.get(key)
-            if entry is not None and entry != last:  # Large batches leave thousands of identical entries.
-                last = entry
-                for column in columns:
-                    slot = entry[n + column]
-                    if slot > found[column]:
-                        found[column] = slot
-                    slot = entry[column]
-                    if slot > found[column]:
-                        found[column] = slot
-                if entry[-1] > highest and _is_open(entry[n:], done):
-                    highest = entry[-1]
-                if entry[-2] > highest and _is_open(entry, done):
-                    highest = entry[-2]
-        return highest
+            if entry is not None and entry != previous_entry:  # Large batches leave thousands of identical entries.
+                previous_entry = entry
+                for replica in replicas:
+                    slot = entry[n + replica]
+                    if slot > latest_slots[replica]:
+                        latest_slots[replica] = slot
+                    slot = entry[replica]
+                    if slot > latest_slots[replica]:
+                        latest_slots[replica] = slot
+                if entry[-1] > max_seq and _has_unexecuted(entry[n:], executed):
+                    max_seq = entry[-1]
+                if entry[-2] > max_seq and _has_unexecuted(entry, executed):
+                    max_seq = entry[-2]
+        return max_seq
 
-    def _vectors_of(self, access: Access) -> list[list[int]]:
+    def _vectors_to_update(self, access: AccessSet) -> list[list[int]]:
         """Return the summary vectors that an instance with this access set belongs to."""
-        if access.is_nothing:
+        if access.is_empty:
             return []
-        vectors = [self._top]
+        vectors = [self._any_access]
         if access.writes_all:
             vectors.append(self._all_writes)
         if access.reads_all:
             vectors.append(self._all_reads)
-        if access.writes_some:
-            vectors.append(self._some_writes)
+        if access.writes_any:
+            vectors.append(self._any_writes)
         return vectors
 
-    def _vectors_against(self, access: Access) -> list[list[int]]:
+    def _conflicting_vectors(self, access: AccessSet) -> list[list[int]]:
         """Return the summary vectors whose instances interfere with `access`."""
-        if access.is_nothing:
+        if access.is_empty:
             return []
         if access.writes_all:
-            return [self._top]
+            return [self._any_access]
         vectors = [self._all_writes]
         if access.reads_all:
-            vectors.append(self._some_writes)
-        if access.writes_some:
+            vectors.append(self._any_writes)
+        if access.writes_any:
             vectors.append(self._all_reads)
         return vectors
 
@@ -229,43 +234,44 @@ class ConflictIndex:
         _merge(self.promised, promised)
         self.settle(self.promised)
 
-    def lower(self, floor: Iterable[int]) -> None:
+    def advance_floor(self, floor: Iterable[int]) -> None:
         """Advance `floor` to a vector that all replicas have promised."""
         _merge(self.floor, floor)
         self.promise(self.floor)
 
-    def drop_all(self, executed: Sequence[int]) -> None:
+    def start_eviction(self, executed: Sequence[int]) -> None:
         """Let `sweep` evict all keys whose instances are executed, to bound the size of the index."""
-        if not self._is_forgetting:
-            self._is_forgetting = True
-            self._sweep = iter(list(self._keys))
-            _merge(self.blind, executed)
+        if not self._is_evicting:
+            self._is_evicting = True
+            self._sweep_cursor = iter(list(self._keys))
+            _merge(self.evicted, executed)
             self.promise(executed)
 
     def sweep(self, keys_max: int) -> None:
         """Scan the next `keys_max` keys and drop those at or below `floor` or `evicted`."""
-        looked_at: list[Key] = []
-        for key in self._sweep:
-            looked_at.append(key)
-            if len(looked_at) == keys_max:
+        scanned: list[Key] = []
+        for key in self._sweep_cursor:
+            scanned.append(key)
+            if len(scanned) == keys_max:
                 break
         else:
-            self._sweep = iter(list(self._keys))
-            self._is_forgetting = False
-        self._drop(looked_at, [max(pair) for pair in zip(self.floor, self.blind, strict=True)])
+            self._sweep_cursor = iter(list(self._keys))
+            self._is_evicting = False
+        self._drop(scanned, [max(pair) for pair in zip(self.floor, self.evicted, strict=True)])
 
-    def _drop(self, keys: Iterable[Key], below: Sequence[int]) -> None:
+    def _drop(self, keys: Iterable[Key], threshold: Sequence[int]) -> None:
         n = self._n
         for key in keys:
             entry = self._keys.get(key)
             if entry is not None and all(
-                entry[column] <= below[column] and entry[n + column] <= below[column] for column in range(n)
+                entry[replica] <= threshold[replica] and entry[n + replica] <= threshold[replica]
+                for replica in range(n)
             ):
                 del self._keys[key]
 
     # Snapshots
 
-    def saved(self) -> "SavedIndex":
+    def snapshot(self) -> "IndexSnapshot":
         """Return the index contents, which the caller must encode immediately.
 
         Entries are not copied, because there can be hundreds of thousands of them. String keys are sorted, because set
@@ -274,60 +280,60 @@ class ConflictIndex:
         keys = self._keys
         if str in set(map(type, keys)):
             keys = dict(sorted(keys.items(), key=lambda entry: (type(entry[0]).__name__, entry[0])))
-        vectors = (self._all_reads, self._all_writes, self._some_writes, self._top)
-        return SavedIndex(
+        vectors = (self._all_reads, self._all_writes, self._any_writes, self._any_access)
+        return IndexSnapshot(
             keys,
             tuple(map(tuple, vectors)),
             tuple(self.promised),
             tuple(self.floor),
-            tuple(self.blind),
+            tuple(self.evicted),
         )
 
-    def merge(self, saved: "SavedIndex") -> None:
+    def merge(self, snapshot: "IndexSnapshot") -> None:
         """Merge the contents of a snapshot into the index."""
-        for vector, old in zip(
-            (self._all_reads, self._all_writes, self._some_writes, self._top), saved.vectors, strict=True
+        for vector, other in zip(
+            (self._all_reads, self._all_writes, self._any_writes, self._any_access), snapshot.vectors, strict=True
         ):
-            _merge_all(vector, old)
-        for key, slots in saved.keys.items():
+            _merge_all(vector, other)
+        for key, slots in snapshot.keys.items():
             entry = self._keys.get(key)
             if entry is None:
                 self._keys[key] = list(slots)
             else:
                 _merge_all(entry, slots)
-        _merge(self.blind, saved.blind)
-        _merge(self.floor, saved.floor)
-        self.promise(saved.promised)
-        self.promise(self.blind)
+        _merge(self.evicted, snapshot.evicted)
+        _merge(self.floor, snapshot.floor)
+        self.promise(snapshot.promised)
+        self.promise(self.evicted)
 
 
-class SavedIndex(msgspec.Struct, array_like=True, frozen=True, gc=False):
+class IndexSnapshot(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The serialized form of a `ConflictIndex`."""
 
     keys: dict[Key, list[int]]
     vectors: tuple[tuple[int, ...], ...]
     promised: tuple[int, ...]
     floor: tuple[int, ...]
-    blind: tuple[int, ...]
+    evicted: tuple[int, ...]
 
 
-def _vector(n: int) -> list[int]:
+def _make_vector(n: int) -> list[int]:
     return [NO_SLOT] * (2 * n) + [0]
 
 
-def _is_open(slots: Sequence[int], done: Sequence[int]) -> bool:
+def _has_unexecuted(slots: Sequence[int], executed: Sequence[int]) -> bool:
     """Return whether any of `slots` is beyond the `executed` vector."""
-    return any(slots[column] > last for column, last in enumerate(done))
+    return any(slots[replica] > last for replica, last in enumerate(executed))
 
 
-def _merge(found: list[int], vector: Iterable[int]) -> None:
+def _merge(target: list[int], vector: Iterable[int]) -> None:
     """Raise `target` to its elementwise maximum with `vector`, which may be longer."""
-    for column, slot in zip(range(len(found)), vector, strict=False):
-        if slot > found[column]:
-            found[column] = slot
+    for replica, slot in zip(range(len(target)), vector, strict=False):
+        if slot > target[replica]:
+            target[replica] = slot
 
 
-def _merge_all(entry: list[int], old: Sequence[int]) -> None:
-    for index, value in enumerate(old):
+def _merge_all(entry: list[int], other: Sequence[int]) -> None:
+    for index, value in enumerate(other):
         if value > entry[index]:
             entry[index] = value

@@ -15,10 +15,10 @@ All peers must be reachable at some point, because any of them may have requeste
 """
 
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.epaxos.messages import Census, CensusReply, Deps
+from paxos_twisted.consensus.epaxos.messages import Deps, HighestInstanceQuery, HighestInstanceReply
 
 
-class Silence:
+class RecoveringState:
     """Collector of the highest slots known to each peer.
 
     Args:
@@ -27,22 +27,22 @@ class Silence:
         nonce: An ID for this restart. Replies from an earlier one may predate the lost votes.
     """
 
-    def __init__(self, node: NodeId, others: tuple[NodeId, ...], nonce: int) -> None:
-        self.census = Census(node, nonce)
+    def __init__(self, node: NodeId, peers: tuple[NodeId, ...], nonce: int) -> None:
+        self.query = HighestInstanceQuery(node, nonce)
         """The query that every peer must reply to."""
-        self._others = others
+        self._peers = peers
         self._highest: dict[NodeId, Deps] = {}
 
-    def on_reply(self, reply: CensusReply) -> bool:
+    def on_reply(self, reply: HighestInstanceReply) -> bool:
         """Record a reply if its nonce matches, and return whether it did."""
-        if reply.nonce != self.census.nonce:
+        if reply.nonce != self.query.nonce:
             return False
         self._highest.setdefault(reply.sender, reply.highest)
         return True
 
     @property
-    def goal(self) -> Deps | None:
+    def target(self) -> Deps | None:
         """The vector that all replicas must execute, or None until all peers have replied."""
-        if len(self._highest) < len(self._others):
+        if len(self._highest) < len(self._peers):
             return None
         return tuple(map(max, *self._highest.values()))

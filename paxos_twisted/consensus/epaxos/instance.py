@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from paxos_twisted.common.types import NO_SLOT, Slot
-from paxos_twisted.consensus.epaxos.interference import NOTHING, Access
+from paxos_twisted.consensus.epaxos.interference import EMPTY_ACCESS, AccessSet
 from paxos_twisted.consensus.epaxos.messages import COMMITTED, EXECUTED, NONE, PREACCEPTED, Deps
 from paxos_twisted.protocol.command import NOOP
 
@@ -25,18 +25,18 @@ class Instance:
         "commit_ms",
         "count",
         "deps",
+        "first_seen_ms",
+        "first_write_position",
         "init_deps",
         "init_seq",
         "is_body_written",
-        "is_deciding",
+        "is_commit_pending",
         "is_noop",
-        "known_ms",
         "replica",
         "seq",
         "slot",
         "status",
         "vbal",
-        "written_at",
     )  # fmt: skip
 
     def __init__(self, replica: int, slot: Slot) -> None:
@@ -58,21 +58,21 @@ class Instance:
         self.init_deps: Deps | None = None
         """The dependencies that the command leader proposed or a recovery validated, or None if unknown."""
         self.init_seq = 0
-        self.access: Access = NOTHING
+        self.access: AccessSet = EMPTY_ACCESS
         """The keys that the commands read and write."""
         self.blocked_on: InstanceId | None = None
         """The uncommitted transitive dependency that blocks execution, if any."""
-        self.known_ms = 0
+        self.first_seen_ms = 0
         """The engine time at which this replica started to track the instance."""
         self.commit_ms = 0
-        self.is_deciding = False
+        self.is_commit_pending = False
         """Whether a local fast-path commit is waiting to become durable.
 
         Until it is, the replica ignores requests about the instance, so that a restart cannot contradict a reply.
         """
         self.is_body_written = False
         """Whether the commands have been written to the log."""
-        self.written_at: Slot | None = None
+        self.first_write_position: Slot | None = None
         """The execution position of the instance's first record, or None if it has no record."""
 
     @property
@@ -97,45 +97,45 @@ class Instance:
         )
 
 
-class Column:
+class InstanceLog:
     """The instances of one command leader."""
 
-    __slots__ = ("above", "cells", "executed", "top")
+    __slots__ = ("entries", "executed", "executed_above", "highest")
 
     def __init__(self) -> None:
-        self.cells: dict[Slot, Instance] = {}
+        self.entries: dict[Slot, Instance] = {}
         """Instances by slot. Executed ones are eventually compacted once a durable snapshot covers them."""
-        self.top: Slot = NO_SLOT
+        self.highest: Slot = NO_SLOT
         """The highest slot seen, including slots seen only as dependencies."""
         self.executed: Slot = NO_SLOT
         """The end of the contiguous executed prefix. It never decreases."""
-        self.above: set[Slot] = set()
+        self.executed_above: set[Slot] = set()
         """Executed slots after a gap. Non-interfering instances can execute out of order."""
 
     def is_executed(self, slot: Slot) -> bool:
         """Return whether `slot` has been executed."""
-        return slot <= self.executed or slot in self.above
+        return slot <= self.executed or slot in self.executed_above
 
     def mark_executed(self, slot: Slot) -> None:
         """Mark `slot` as executed and extend the executed prefix if possible."""
         if slot != self.executed + 1:
-            self.above.add(slot)
+            self.executed_above.add(slot)
             return
         self.executed = slot
-        while self.executed + 1 in self.above:
+        while self.executed + 1 in self.executed_above:
             self.executed += 1
-            self.above.discard(self.executed)
+            self.executed_above.discard(self.executed)
 
-    def is_forgotten(self, slot: Slot) -> bool:
+    def is_compacted(self, slot: Slot) -> bool:
         """Return whether `slot` has been executed and its instance discarded."""
-        return self.is_executed(slot) and slot not in self.cells
+        return self.is_executed(slot) and slot not in self.entries
 
 
-CHECKED_BELOW = 16
+INVARIANT_LOOKBACK = 16
 """Number of executed instances per log that `check_invariants` rechecks."""
 
 
-class Grid:
+class InstanceSpace:
     """The instance logs of all replicas.
 
     Args:
@@ -144,78 +144,78 @@ class Grid:
 
     def __init__(self, n: int) -> None:
         self.n = n
-        self.columns = [Column() for _ in range(n)]
+        self.logs = [InstanceLog() for _ in range(n)]
 
     def get(self, replica: int, slot: Slot) -> Instance | None:
         """Return the instance, or None if it is unknown or compacted."""
-        return self.columns[replica].cells.get(slot)
+        return self.logs[replica].entries.get(slot)
 
-    def at(self, replica: int, slot: Slot, now_ms: int) -> Instance:
+    def get_or_create(self, replica: int, slot: Slot, now_ms: int) -> Instance:
         """Return the instance, creating it if necessary. The slot must not be compacted."""
-        column = self.columns[replica]
-        instance = column.cells.get(slot)
+        log = self.logs[replica]
+        instance = log.entries.get(slot)
         if instance is None:
-            assert not column.is_executed(slot), f"instance {replica}.{slot} is forgotten"
-            instance = column.cells[slot] = Instance(replica, slot)
-            instance.known_ms = now_ms
-            column.top = max(column.top, slot)
+            assert not log.is_executed(slot), f"instance {replica}.{slot} is compacted"
+            instance = log.entries[slot] = Instance(replica, slot)
+            instance.first_seen_ms = now_ms
+            log.highest = max(log.highest, slot)
         return instance
 
     def is_executed(self, replica: int, slot: Slot) -> bool:
         """Return whether the instance has been executed."""
-        return self.columns[replica].is_executed(slot)
+        return self.logs[replica].is_executed(slot)
 
     def is_committed(self, replica: int, slot: Slot) -> bool:
         """Return whether the instance is known to be committed."""
-        column = self.columns[replica]
-        if column.is_executed(slot):
+        log = self.logs[replica]
+        if log.is_executed(slot):
             return True
-        instance = column.cells.get(slot)
+        instance = log.entries.get(slot)
         return instance is not None and instance.status >= COMMITTED
 
     @property
     def executed(self) -> Deps:
         """The end of each log's executed prefix."""
-        return tuple(column.executed for column in self.columns)
+        return tuple(log.executed for log in self.logs)
 
     @property
     def highest(self) -> Deps:
         """The highest slot seen in each log."""
-        return tuple(column.top for column in self.columns)
+        return tuple(log.highest for log in self.logs)
 
     def __iter__(self) -> Iterator[Instance]:
         """Iterate over the retained instances in `(replica, slot)` order."""
-        for column in self.columns:
-            for slot in sorted(column.cells):
-                yield column.cells[slot]
+        for log in self.logs:
+            for slot in sorted(log.entries):
+                yield log.entries[slot]
 
     def __len__(self) -> int:
         """Return the number of retained instances."""
-        return sum(len(column.cells) for column in self.columns)
+        return sum(len(log.entries) for log in self.logs)
 
     @property
-    def kept_executed(self) -> int:
+    def retained_executed_count(self) -> int:
         """The number of retained instances that are executed, computed without scanning the executed prefix."""
         return sum(
-            len(column.cells)
-            - sum(map(column.cells.__contains__, range(column.executed + 1, column.top + 1)))
-            + sum(map(column.cells.__contains__, column.above))
-            for column in self.columns
+            len(log.entries)
+            - sum(map(log.entries.__contains__, range(log.executed + 1, log.highest + 1)))
+            + sum(map(log.entries.__contains__, log.executed_above))
+            for log in self.logs
         )
 
     def check_invariants(self) -> None:
         """Assert that the state of each recent instance is consistent with its log."""
-        for replica, column in enumerate(self.columns):
-            executed, above, cells = column.executed, column.above, column.cells
-            assert executed + 1 not in above
-            for slot in range(max(executed - CHECKED_BELOW, 0), column.top + 1):  # Older instances do not change.
-                instance = cells.get(slot)
+        for replica, log in enumerate(self.logs):
+            executed, executed_above, entries = log.executed, log.executed_above, log.entries
+            assert executed + 1 not in executed_above
+            for slot in range(max(executed - INVARIANT_LOOKBACK, 0), log.highest + 1):  # Older instances do not change.
+                instance = entries.get(slot)
                 if instance is None:
                     continue
                 status, deps = instance.status, instance.deps
                 assert instance.slot == slot and instance.replica == replica
                 assert instance.vbal <= instance.bal or status >= COMMITTED
-                assert (status == EXECUTED) == (slot <= executed or slot in above)
+                assert (status == EXECUTED) == (slot <= executed or slot in executed_above)
                 if deps and status >= PREACCEPTED:
                     assert deps[replica] < slot
 

@@ -6,9 +6,9 @@ from paxos_twisted.consensus.epaxos.acceptor import Acceptor
 from paxos_twisted.consensus.epaxos.gossip import Gossip
 from paxos_twisted.consensus.epaxos.instance import Instance
 from paxos_twisted.consensus.epaxos.messages import COMMITTED, Deps
-from paxos_twisted.consensus.epaxos.outbox import Voice
-from paxos_twisted.consensus.epaxos.snapshot_state import Executed, executed_of
-from paxos_twisted.consensus.records import Cell, Decisions, Truncated, Vowed
+from paxos_twisted.consensus.epaxos.outbox import EPaxosOutbox
+from paxos_twisted.consensus.epaxos.snapshot_state import ExecutedSet, get_executed_set
+from paxos_twisted.consensus.records import CommitBatchRecord, DepsPromiseRecord, InstanceRecord, TruncationRecord
 
 
 class Journal:
@@ -27,36 +27,36 @@ class Journal:
         self,
         acceptor: Acceptor,
         gossip: Gossip,
-        voice: Voice,
+        outbox: EPaxosOutbox,
         position: Slot,
-        covered: Executed,
+        snapshot_executed: ExecutedSet,
         limits: Limits,
     ) -> None:
         self.position = position
         """The number of executed commands minus one. It does not identify them, since replicas differ in order."""
         self._acceptor = acceptor
         self._gossip = gossip
-        self._voice = voice
-        self._covered = covered
+        self._outbox = outbox
+        self._snapshot_executed = snapshot_executed
         self._limits = limits
-        self._parts: dict[Slot, Executed] = {}  # Keyed by position.
-        self._decided: list[Instance] = []
+        self._pending_snapshots: dict[Slot, ExecutedSet] = {}  # Keyed by position.
+        self._unwritten_commits: list[Instance] = []
 
-    def write_changed(self) -> None:
+    def write_dirty(self) -> None:
         """Write every instance that has unwritten changes."""
-        for instance in self._acceptor.changed:
+        for instance in self._acceptor.dirty:
             self.write(instance)
-        self._acceptor.changed.clear()
+        self._acceptor.dirty.clear()
 
     def write(self, instance: Instance, status: int | None = None) -> None:
         """Write an instance's state, optionally overriding its `status`. The commands are written only once."""
-        is_first = instance.written_at is None
+        is_first = instance.first_write_position is None
         if is_first:
-            instance.written_at = self.position
+            instance.first_write_position = self.position
         body = instance.body if is_first or not instance.is_body_written else None
         instance.is_body_written = bool(instance.body)
-        self._voice.persist(
-            Cell(
+        self._outbox.persist(
+            InstanceRecord(
                 self.position,
                 instance.replica,
                 instance.slot,
@@ -75,54 +75,56 @@ class Journal:
 
     def on_decided(self, instance: Instance) -> None:
         """Queue a commit for the next `write_commits`."""
-        self._decided.append(instance)
+        self._unwritten_commits.append(instance)
 
-    def write_decisions(self) -> None:
+    def write_commits(self) -> None:
         """Write the queued commits, using one compact record for those whose commands are already in the log."""
-        if not self._decided:
+        if not self._unwritten_commits:
             return
-        lines = []
-        for instance in self._decided:
-            if instance.is_body_written or (instance.is_noop and instance.written_at is not None):
-                lines.append((instance.replica, instance.slot, instance.seq, instance.is_noop, instance.deps))
+        commits = []
+        for instance in self._unwritten_commits:
+            if instance.is_body_written or (instance.is_noop and instance.first_write_position is not None):
+                commits.append((instance.replica, instance.slot, instance.seq, instance.is_noop, instance.deps))
             else:
                 self.write(instance, COMMITTED)
-        self._decided.clear()
-        if lines:
-            self._voice.persist(Decisions(self.position, tuple(lines)))
+        self._unwritten_commits.clear()
+        if commits:
+            self._outbox.persist(CommitBatchRecord(self.position, tuple(commits)))
 
     # Snapshots
 
     def begin_snapshot(self) -> None:
         """Record the executed set for a snapshot that starts at the current position."""
-        self._parts[self.position] = executed_of(self._acceptor.grid)
+        self._pending_snapshots[self.position] = get_executed_set(self._acceptor.instances)
 
     def on_snapshot(self, slot: Slot) -> None:
         """Compact instances and records now that the snapshot at `slot` is durable."""
-        covered = self._parts.pop(slot, None)
-        for position in [position for position in self._parts if position < slot]:
-            del self._parts[position]
-        if covered is not None:
-            self._covered = covered
-            self._forget_executed()
+        snapshot_executed = self._pending_snapshots.pop(slot, None)
+        for position in [position for position in self._pending_snapshots if position < slot]:
+            del self._pending_snapshots[position]
+        if snapshot_executed is not None:
+            self._snapshot_executed = snapshot_executed
+            self._compact_instances()
             self._truncate(slot)
 
-    def on_installed(self, slot: Slot, covered: Executed) -> None:
+    def on_installed(self, slot: Slot, snapshot_executed: ExecutedSet) -> None:
         """Compact the log now that a peer's snapshot is durable."""
-        self._covered = covered
-        self._parts.clear()
+        self._snapshot_executed = snapshot_executed
+        self._pending_snapshots.clear()
         self._truncate(slot)
 
-    def on_taken_over(self) -> None:
+    def drop_executed_commits(self) -> None:
         """Discard queued commits that an installed snapshot already covers."""
-        grid = self._acceptor.grid
-        self._decided = [instance for instance in self._decided if not grid.is_executed(*instance.id)]
+        instances = self._acceptor.instances
+        self._unwritten_commits = [
+            instance for instance in self._unwritten_commits if not instances.is_executed(*instance.id)
+        ]
 
     def has_snapshot_for(self, executed: Deps) -> bool:
         """Return whether the durable snapshot covers everything that a peer has `executed`."""
-        return all(have >= wanted for have, wanted in zip(self._covered.prefix, executed, strict=True))
+        return all(slot >= peer_slot for slot, peer_slot in zip(self._snapshot_executed.prefix, executed, strict=True))
 
-    def _forget_executed(self) -> None:
+    def _compact_instances(self) -> None:
         """Discard executed instances that the durable snapshot covers. [rule 76]
 
         Instances executed by all replicas are discarded immediately. Those executed by a majority are discarded, oldest
@@ -132,18 +134,23 @@ class Journal:
         snapshot with an instance that no other replica has executed. If those instances were compacted, every replica
         would need a peer's snapshot, but no such snapshot would cover its own executed set.
         """
-        bytes_kept = 0
+        retained_bytes = 0
         settled = self._acceptor.index.settled
-        for replica, (column, shared) in enumerate(zip(self._acceptor.grid.columns, self._gossip.shared, strict=True)):
-            kept = 0
-            for slot in sorted(column.cells, reverse=True):
-                if not column.is_executed(slot) or not self._covered.holds(replica, slot):
+        for replica, (log, quorum_executed) in enumerate(
+            zip(self._acceptor.instances.logs, self._gossip.quorum_executed, strict=True)
+        ):
+            retained_count = 0
+            for slot in sorted(log.entries, reverse=True):
+                if not log.is_executed(slot) or not self._snapshot_executed.contains(replica, slot):
                     continue
-                kept += 1
-                bytes_kept += len(column.cells[slot].body)
-                is_too_much = kept > self._limits.slots_kept or bytes_kept > self._limits.log_kept_bytes // 8
-                if slot <= settled[replica] or (slot <= shared and is_too_much):
-                    del column.cells[slot]
+                retained_count += 1
+                retained_bytes += len(log.entries[slot].body)
+                is_over_limit = (
+                    retained_count > self._limits.log_retention_slots
+                    or retained_bytes > self._limits.log_retention_bytes // 8
+                )
+                if slot <= settled[replica] or (slot <= quorum_executed and is_over_limit):
+                    del log.entries[slot]
 
     def _truncate(self, slot: Slot) -> None:
         """Delete the records written before position `slot`.
@@ -151,15 +158,15 @@ class Journal:
         Instances that the snapshot does not cover, or that no majority has executed, are rewritten first. An abstaining
         replica deletes nothing, because the next restart must still detect the corruption.
         """
-        if self._voice.is_silent:
+        if self._outbox.is_abstaining:
             return
-        shared = self._gossip.shared
-        for instance in self._acceptor.grid:
-            if instance.written_at is None or instance.written_at >= slot:
+        quorum_executed = self._gossip.quorum_executed
+        for instance in self._acceptor.instances:
+            if instance.first_write_position is None or instance.first_write_position >= slot:
                 continue
-            if self._covered.holds(*instance.id) and instance.slot <= shared[instance.replica]:
+            if self._snapshot_executed.contains(*instance.id) and instance.slot <= quorum_executed[instance.replica]:
                 continue
-            instance.written_at = None
+            instance.first_write_position = None
             self.write(instance)
-        self._voice.persist(Vowed(self.position, tuple(self._acceptor.index.promised)))
-        self._voice.persist(Truncated(slot - 1))
+        self._outbox.persist(DepsPromiseRecord(self.position, tuple(self._acceptor.index.promised)))
+        self._outbox.persist(TruncationRecord(slot - 1))

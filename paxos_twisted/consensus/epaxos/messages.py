@@ -11,13 +11,13 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
-from paxos_twisted.common.limits import EPAXOS_ASK_RANGES_MAX, NODES_MAX
+from paxos_twisted.common.limits import EPAXOS_FETCH_RANGES_MAX, NODES_MAX
 from paxos_twisted.common.types import NodeId, Slot
 
-Replica = Annotated[int, Meta(ge=0, le=NODES_MAX - 1)]
-Number = Annotated[Slot, Meta(ge=0, le=2**60)]
-Reach = Annotated[Slot, Meta(ge=-1, le=2**60)]
-Deps = Annotated[tuple[Reach, ...], Meta(min_length=1, max_length=NODES_MAX)]
+ReplicaIndex = Annotated[int, Meta(ge=0, le=NODES_MAX - 1)]
+SlotNumber = Annotated[Slot, Meta(ge=0, le=2**60)]
+SlotOrNoSlot = Annotated[Slot, Meta(ge=-1, le=2**60)]
+Deps = Annotated[tuple[SlotOrNoSlot, ...], Meta(min_length=1, max_length=NODES_MAX)]
 """For each replica, the highest slot depended on, or -1 for none. All lower slots are included. [EP 4.3]"""
 Seq = Annotated[int, Meta(ge=0, le=2**60)]
 """The sort key within a strongly connected component. Only no-ops use 0."""
@@ -32,8 +32,8 @@ class PreAccept(msgspec.Struct, array_like=True, tag=40, frozen=True, gc=False):
     """The command leader's proposal, with the dependencies that it knows of. [EP Fig. 2, phase 1]"""
 
     sender: NodeId
-    replica: Replica
-    slot: Number
+    replica: ReplicaIndex
+    slot: SlotNumber
     deps: Deps
     seq: Seq
     body: bytes
@@ -45,8 +45,8 @@ class PreAcceptReply(msgspec.Struct, array_like=True, tag=41, frozen=True, gc=Fa
     """A pre-accept vote, with attributes raised to cover the sender's known conflicts. It never changes."""
 
     sender: NodeId
-    replica: Replica
-    slot: Number
+    replica: ReplicaIndex
+    slot: SlotNumber
     deps: Deps
     seq: Seq
 
@@ -55,8 +55,8 @@ class Accept(msgspec.Struct, array_like=True, tag=42, frozen=True, gc=False):
     """A request to accept a value in `ballot`. [EP Fig. 2, phase 2; EP* Fig. 3]"""
 
     sender: NodeId
-    replica: Replica
-    slot: Number
+    replica: ReplicaIndex
+    slot: SlotNumber
     ballot: Ballot
     deps: Deps
     seq: Seq
@@ -69,8 +69,8 @@ class AcceptReply(msgspec.Struct, array_like=True, tag=43, frozen=True, gc=False
     """A vote for the value proposed in `ballot`."""
 
     sender: NodeId
-    replica: Replica
-    slot: Number
+    replica: ReplicaIndex
+    slot: SlotNumber
     ballot: Ballot
 
 
@@ -78,8 +78,8 @@ class Commit(msgspec.Struct, array_like=True, tag=44, frozen=True, gc=False):
     """The committed value of an instance, which is valid regardless of ballot."""
 
     sender: NodeId
-    replica: Replica
-    slot: Number
+    replica: ReplicaIndex
+    slot: SlotNumber
     deps: Deps
     seq: Seq
     body: bytes | None = None
@@ -91,8 +91,8 @@ class Prepare(msgspec.Struct, array_like=True, tag=45, frozen=True, gc=False):
     """A request to join a recovery ballot and report the instance's state. [EP* Fig. 3, Recover]"""
 
     sender: NodeId
-    replica: Replica
-    slot: Number
+    replica: ReplicaIndex
+    slot: SlotNumber
     ballot: Ballot
 
 
@@ -100,8 +100,8 @@ class PrepareReply(msgspec.Struct, array_like=True, tag=46, frozen=True, gc=Fals
     """A promise for `ballot`, with the sender's state for the instance. [EP* Fig. 3, RecoverOK]"""
 
     sender: NodeId
-    replica: Replica
-    slot: Number
+    replica: ReplicaIndex
+    slot: SlotNumber
     ballot: Ballot
     status: Annotated[int, Meta(ge=NONE, le=COMMITTED)]
     vbal: Ballot
@@ -120,8 +120,8 @@ class Validate(msgspec.Struct, array_like=True, tag=47, frozen=True, gc=False):
     """A request for conflicts that could rule out a fast-path commit of this value. [EP* Fig. 3]"""
 
     sender: NodeId
-    replica: Replica
-    slot: Number
+    replica: ReplicaIndex
+    slot: SlotNumber
     ballot: Ballot
     deps: Deps
     seq: Seq
@@ -132,8 +132,8 @@ class Validate(msgspec.Struct, array_like=True, tag=47, frozen=True, gc=False):
 class Conflict(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """An instance that interferes with the one being validated, with no known dependency either way."""
 
-    replica: Replica
-    slot: Number
+    replica: ReplicaIndex
+    slot: SlotNumber
     committed: bool
 
 
@@ -141,8 +141,8 @@ class ValidateReply(msgspec.Struct, array_like=True, tag=48, frozen=True, gc=Fal
     """All conflicts that the sender knows of for the validated value."""
 
     sender: NodeId
-    replica: Replica
-    slot: Number
+    replica: ReplicaIndex
+    slot: SlotNumber
     ballot: Ballot
     conflicts: tuple[Conflict, ...]
 
@@ -151,8 +151,8 @@ class Waiting(msgspec.Struct, array_like=True, tag=49, frozen=True, gc=False):
     """A notice that a recovery is blocked, and that `votes` replicas pre-accepted its value unchanged. [EP* Fig. 3]"""
 
     sender: NodeId
-    replica: Replica
-    slot: Number
+    replica: ReplicaIndex
+    slot: SlotNumber
     votes: Annotated[int, Meta(ge=0, le=NODES_MAX)]
 
 
@@ -160,8 +160,8 @@ class Preempted(msgspec.Struct, array_like=True, tag=50, frozen=True, gc=False):
     """A hint that `ballot` is lower than the one that the sender has `joined`. It never counts as a vote."""
 
     sender: NodeId
-    replica: Replica
-    slot: Number
+    replica: ReplicaIndex
+    slot: SlotNumber
     ballot: Ballot
     joined: Ballot
 
@@ -191,25 +191,25 @@ class HeartbeatReply(msgspec.Struct, array_like=True, tag=52, frozen=True, gc=Fa
     stamp: int
 
 
-class Ask(msgspec.Struct, array_like=True, tag=53, frozen=True, gc=False):
+class FetchCommits(msgspec.Struct, array_like=True, tag=53, frozen=True, gc=False):
     """A request for the commits in `ranges`. The reply is a series of Commits or a snapshot offer."""
 
     sender: NodeId
-    wanted: Annotated[tuple[tuple[Replica, Number, Number], ...], Meta(max_length=EPAXOS_ASK_RANGES_MAX)]
+    ranges: Annotated[tuple[tuple[ReplicaIndex, SlotNumber, SlotNumber], ...], Meta(max_length=EPAXOS_FETCH_RANGES_MAX)]
     """Tuples of `(replica, start, stop)`, where `stop` is exclusive."""
     executed: Deps
     """The sender's highest executed slot in each log, which any offered snapshot must cover."""
 
 
-class Collected(msgspec.Struct, array_like=True, tag=54, frozen=True, gc=False):
+class Compacted(msgspec.Struct, array_like=True, tag=54, frozen=True, gc=False):
     """A notice that an instance is executed and compacted. It must never be reported as unseen. [rule 77]"""
 
     sender: NodeId
-    replica: Replica
-    slot: Number
+    replica: ReplicaIndex
+    slot: SlotNumber
 
 
-class Census(msgspec.Struct, array_like=True, tag=55, frozen=True, gc=False):
+class HighestInstanceQuery(msgspec.Struct, array_like=True, tag=55, frozen=True, gc=False):
     """A request for the highest known slots, sent by a replica that has lost votes. See `corruption_recovery`."""
 
     sender: NodeId
@@ -217,7 +217,7 @@ class Census(msgspec.Struct, array_like=True, tag=55, frozen=True, gc=False):
     """A random number chosen when the sender started."""
 
 
-class CensusReply(msgspec.Struct, array_like=True, tag=56, frozen=True, gc=False):
+class HighestInstanceReply(msgspec.Struct, array_like=True, tag=56, frozen=True, gc=False):
     """The reply to a `HighestInstanceQuery`."""
 
     sender: NodeId
@@ -240,8 +240,8 @@ Message = (
     | Preempted
     | Heartbeat
     | HeartbeatReply
-    | Ask
-    | Collected
-    | Census
-    | CensusReply
+    | FetchCommits
+    | Compacted
+    | HighestInstanceQuery
+    | HighestInstanceReply
 )

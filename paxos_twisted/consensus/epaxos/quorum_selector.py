@@ -11,7 +11,7 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.detectors.failure import FailureDetector
 from paxos_twisted.consensus.epaxos.quorums import fast_quorum, next_replicas, slow_quorum
 
-SILENT_MS = 5000
+TIMEOUT_PENALTY_MS = 5000
 """Time for which a peer is deprioritized after a timeout.
 
 A peer with a slow disk is never suspected, so it costs one timeout per period. A needless penalty only causes a
@@ -19,7 +19,7 @@ different peer to be selected.
 """
 
 
-class Choice:
+class QuorumSelector:
     """Selector of the peers that receive PreAccept and Accept messages.
 
     Args:
@@ -33,7 +33,7 @@ class Choice:
     def __init__(
         self,
         members: tuple[NodeId, ...],
-        me: int,
+        replica_index: int,
         detector: FailureDetector,
         links_up: Set[NodeId],
         *,
@@ -41,37 +41,39 @@ class Choice:
     ) -> None:
         self._links_up = links_up
         self._n = len(members)
-        self._others = tuple(members[replica] for replica in next_replicas(me, self._n))
+        self._peers = tuple(members[replica] for replica in next_replicas(replica_index, self._n))
         self._detector = detector
         self._is_thrifty = is_thrifty
-        self._silent_until_ms: dict[NodeId, int] = {}
+        self._penalized_until_ms: dict[NodeId, int] = {}
 
-    def on_silent(self, node: NodeId, now_ms: int) -> None:
+    def on_timeout(self, node: NodeId, now_ms: int) -> None:
         """Deprioritize a peer that did not reply in time."""
-        self._silent_until_ms[node] = now_ms + SILENT_MS
+        self._penalized_until_ms[node] = now_ms + TIMEOUT_PENALTY_MS
 
     def on_connected(self, node: NodeId) -> None:
         """Clear the penalty of a peer that has reconnected."""
-        self._silent_until_ms.pop(node, None)
+        self._penalized_until_ms.pop(node, None)
 
-    def for_pre_accept(self, now_ms: int) -> tuple[NodeId, ...]:
+    def select_fast_quorum(self, now_ms: int) -> tuple[NodeId, ...]:
         """Return the recipients of a PreAccept."""
         return self._choose(fast_quorum(self._n), now_ms)
 
-    def for_accept(self, now_ms: int) -> tuple[NodeId, ...]:
+    def select_slow_quorum(self, now_ms: int) -> tuple[NodeId, ...]:
         """Return the recipients of an Accept."""
         return self._choose(slow_quorum(self._n), now_ms)
 
-    def prompt(self, now_ms: int) -> tuple[NodeId, ...]:
+    def responsive_peers(self, now_ms: int) -> tuple[NodeId, ...]:
         """Return the reachable peers that have no penalty, in ring order."""
-        return tuple(node for node in self._reachable() if now_ms >= self._silent_until_ms.get(node, 0))
+        return tuple(node for node in self._reachable_peers() if now_ms >= self._penalized_until_ms.get(node, 0))
 
     def _choose(self, quorum: int, now_ms: int) -> tuple[NodeId, ...]:
-        prompt = self.prompt(now_ms)
-        needed = quorum - 1
-        if len(prompt) >= needed:
-            return prompt[:needed] if self._is_thrifty else prompt
-        return (*prompt, *(node for node in self._reachable() if node not in prompt))[:needed]
+        responsive_peers = self.responsive_peers(now_ms)
+        peer_count = quorum - 1
+        if len(responsive_peers) >= peer_count:
+            return responsive_peers[:peer_count] if self._is_thrifty else responsive_peers
+        return (*responsive_peers, *(node for node in self._reachable_peers() if node not in responsive_peers))[
+            :peer_count
+        ]
 
-    def _reachable(self) -> list[NodeId]:
-        return [node for node in self._others if node in self._links_up and node not in self._detector.suspected]
+    def _reachable_peers(self) -> list[NodeId]:
+        return [node for node in self._peers if node in self._links_up and node not in self._detector.suspected]

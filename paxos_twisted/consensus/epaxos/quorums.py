@@ -30,9 +30,9 @@ def next_replicas(replica: int, n: int) -> tuple[int, ...]:
         ValueError: `replica` is out of range, or `n` is not a positive odd number.
     """
     if n < 1 or n % 2 == 0:
-        raise ValueError(f"{n} replicas: it must be an odd number")
+        raise ValueError(f"the number of replicas must be positive and odd, got {n}")
     if not 0 <= replica < n:
-        raise ValueError(f"there is no replica {replica} among {n}; they are numbered from 0")
+        raise ValueError(f"replica index must be between 0 and {n - 1}, got {replica}")
     return tuple((replica + step) % n for step in range(1, n))
 
 

@@ -27,7 +27,7 @@ from paxos_twisted.consensus.epaxos.messages import ACCEPTED, PREACCEPTED, Deps,
 from paxos_twisted.consensus.epaxos.quorums import fast_quorum, slow_quorum
 
 
-class Phase(Enum):
+class RecoveryPhase(Enum):
     """The phases of a recovery."""
 
     PREPARE = "prepare"
@@ -37,7 +37,7 @@ class Phase(Enum):
     DONE = "done"
 
 
-class Value:
+class InstanceValue:
     """A value to propose: commands and their attributes."""
 
     __slots__ = ("body", "count", "deps", "seq")
@@ -64,26 +64,44 @@ class Recovery:
     """
 
     __slots__ = (
-        "_accepts", "_e", "_n", "_owners", "_reports", "_slow", "answers", "attempt", "ballot", "blockers",
-        "candidate", "deadline_ms", "instance", "noop", "owner", "phase", "quorum", "value", "votes", "wait_ms",
+        "_accepts",
+        "_fast_path_tolerance",
+        "_members",
+        "_n",
+        "_slow_quorum",
+        "_validate_replies",
+        "attempt",
+        "ballot",
+        "blockers",
+        "candidate",
+        "command_leader",
+        "deadline_ms",
+        "instance",
+        "noop",
+        "phase",
+        "prepare_replies",
+        "quorum",
+        "timeout_ms",
+        "value",
+        "votes",
     )  # fmt: skip
 
     def __init__(
         self,
         instance: Instance,
-        owner: NodeId,
+        command_leader: NodeId,
         ballot: int,
-        owners: tuple[NodeId, ...],
-        noop: Value,
+        members: tuple[NodeId, ...],
+        noop: InstanceValue,
         now_ms: int,
-        wait_ms: int,
+        timeout_ms: int,
         attempt: int,
     ) -> None:
         self.instance = instance
-        self.owner = owner
+        self.command_leader = command_leader
         self.ballot = ballot
-        self.phase = Phase.PREPARE
-        self.answers: dict[NodeId, PrepareReply] = {}
+        self.phase = RecoveryPhase.PREPARE
+        self.prepare_replies: dict[NodeId, PrepareReply] = {}
         self.quorum: tuple[NodeId, ...] = ()
         """The nodes that completed the Prepare phase (`Q` in the paper)."""
         self.votes = 0
@@ -92,17 +110,17 @@ class Recovery:
         """A reply from `RunT`, which carries the commands and their initial attributes."""
         self.blockers: dict[InstanceId, None] = {}
         """Conflicting instances that were reported as uncommitted (`I` in the paper)."""
-        self.value: Value | None = None
+        self.value: InstanceValue | None = None
         """The value proposed in `ballot`. It is set at most once."""
         self.noop = noop
         self.attempt = attempt
-        self.wait_ms = wait_ms
-        self.deadline_ms = now_ms + wait_ms
-        self._n = len(owners)
-        self._e = self._n - fast_quorum(self._n)
-        self._slow = slow_quorum(self._n)
-        self._owners = owners
-        self._reports: dict[NodeId, ValidateReply] = {}
+        self.timeout_ms = timeout_ms
+        self.deadline_ms = now_ms + timeout_ms
+        self._n = len(members)
+        self._fast_path_tolerance = self._n - fast_quorum(self._n)
+        self._slow_quorum = slow_quorum(self._n)
+        self._members = members
+        self._validate_replies: dict[NodeId, ValidateReply] = {}
         self._accepts: set[NodeId] = set()
 
     @property
@@ -110,83 +128,85 @@ class Recovery:
         """Whether `ballot` is still the highest one that this node has joined."""
         return self.instance.bal == self.ballot
 
-    def silent(self) -> tuple[NodeId, ...]:
+    def awaited_nodes(self) -> tuple[NodeId, ...]:
         """Return the nodes that have not replied in the current phase."""
-        asked: Iterable[NodeId] = self.quorum if self.phase is Phase.VALIDATE else self._owners
-        answered: Container[NodeId] = self.answers
-        if self.phase is Phase.VALIDATE:
-            answered = self._reports
-        elif self.phase is Phase.ACCEPT:
-            answered = self._accepts
-        return tuple(node for node in asked if node not in answered)
+        recipients: Iterable[NodeId] = self.quorum if self.phase is RecoveryPhase.VALIDATE else self._members
+        replied: Container[NodeId] = self.prepare_replies
+        if self.phase is RecoveryPhase.VALIDATE:
+            replied = self._validate_replies
+        elif self.phase is RecoveryPhase.ACCEPT:
+            replied = self._accepts
+        return tuple(node for node in recipients if node not in replied)
 
     # Prepare
 
     def on_prepare_reply(self, reply: PrepareReply) -> bool:
         """Record a durable promise and return whether the phase changed."""
-        if reply.ballot != self.ballot or reply.sender in self.answers:
+        if reply.ballot != self.ballot or reply.sender in self.prepare_replies:
             return False
-        if self.phase is Phase.PREPARE:
-            self.answers[reply.sender] = reply
-            if len(self.answers) < self._slow:
+        if self.phase is RecoveryPhase.PREPARE:
+            self.prepare_replies[reply.sender] = reply
+            if len(self.prepare_replies) < self._slow_quorum:
                 return False
-            self._judge()
+            self._evaluate_prepare_quorum()
             return True
-        if self.phase is Phase.WAIT:
-            self.answers[reply.sender] = reply
+        if self.phase is RecoveryPhase.WAIT:
+            self.prepare_replies[reply.sender] = reply
             if reply.status == ACCEPTED:
                 return self._accept_vote(reply)
-            if reply.sender == self.owner:
+            if reply.sender == self.command_leader:
                 return self._accept(self.noop)
         return False
 
-    def _judge(self) -> None:
+    def _evaluate_prepare_quorum(self) -> None:
         """Choose the next phase from a quorum of replies. [rule 69 b-e; case a arrives as a Commit]"""
-        self.quorum = tuple(sorted(self.answers))
-        answers = [self.answers[node] for node in self.quorum]
-        highest = max(answer.vbal for answer in answers)
-        newest = [answer for answer in answers if answer.vbal == highest]
-        accepted = next((answer for answer in newest if answer.status == ACCEPTED), None)
+        self.quorum = tuple(sorted(self.prepare_replies))
+        prepare_replies = [self.prepare_replies[node] for node in self.quorum]
+        max_vbal = max(reply.vbal for reply in prepare_replies)
+        latest_votes = [reply for reply in prepare_replies if reply.vbal == max_vbal]
+        accepted = next((reply for reply in latest_votes if reply.status == ACCEPTED), None)
         if accepted is not None:
             self._accept_vote(accepted)
             return
-        if self.owner in self.quorum:
+        if self.command_leader in self.quorum:
             self._accept(self.noop)
             return
         unchanged = [
-            answer
-            for answer in newest
-            if answer.status == PREACCEPTED and (answer.deps, answer.seq) == (answer.init_deps, answer.init_seq)
+            reply
+            for reply in latest_votes
+            if reply.status == PREACCEPTED and (reply.deps, reply.seq) == (reply.init_deps, reply.init_seq)
         ]
         self.votes = len(unchanged)
-        if self.votes < len(self.quorum) - self._e:
+        if self.votes < len(self.quorum) - self._fast_path_tolerance:
             self._accept(self.noop)
             return
         self.candidate = unchanged[0]
-        self.phase = Phase.VALIDATE
+        self.phase = RecoveryPhase.VALIDATE
 
     def _accept_vote(self, vote: PrepareReply) -> bool:
-        return self._accept(Value(vote.body, vote.count, vote.deps, vote.seq))
+        return self._accept(InstanceValue(vote.body, vote.count, vote.deps, vote.seq))
 
     # Validate
 
     def on_validate_reply(self, reply: ValidateReply) -> bool:
         """Record a durable validation result and return whether the phase changed."""
-        if self.phase is not Phase.VALIDATE or reply.ballot != self.ballot or reply.sender not in self.quorum:
+        if self.phase is not RecoveryPhase.VALIDATE or reply.ballot != self.ballot or reply.sender not in self.quorum:
             return False
-        self._reports[reply.sender] = reply
-        if len(self._reports) < len(self.quorum):
+        self._validate_replies[reply.sender] = reply
+        if len(self._validate_replies) < len(self.quorum):
             return False
-        conflicts = [conflict for report in self._reports.values() for conflict in report.conflicts]
+        conflicts = [conflict for report in self._validate_replies.values() for conflict in report.conflicts]
         if not conflicts:
             return self._accept_candidate()
         if any(conflict.committed for conflict in conflicts):
             return self._accept(self.noop)
-        everybody_else_voted = self.votes == len(self.quorum) - self._e
-        if everybody_else_voted and any(self._owners[one.replica] not in self.quorum for one in conflicts):
+        needs_all_outside_quorum = self.votes == len(self.quorum) - self._fast_path_tolerance
+        if needs_all_outside_quorum and any(
+            self._members[conflict.replica] not in self.quorum for conflict in conflicts
+        ):
             return self._accept(self.noop)
-        self.blockers = dict.fromkeys(sorted({(one.replica, one.slot) for one in conflicts}))
-        self.phase = Phase.WAIT
+        self.blockers = dict.fromkeys(sorted({(conflict.replica, conflict.slot) for conflict in conflicts}))
+        self.phase = RecoveryPhase.WAIT
         return True
 
     # Wait
@@ -198,7 +218,7 @@ class Recovery:
             is_compatible: Whether the conflict became a no-op or depends on this instance.
             all_committed: Whether all `blockers` are now committed and compatible.
         """
-        if self.phase is not Phase.WAIT:
+        if self.phase is not RecoveryPhase.WAIT:
             return False
         if not is_compatible:
             return self._accept(self.noop)
@@ -209,30 +229,30 @@ class Recovery:
 
         If enough replicas pre-accepted `other` unchanged, this instance cannot have taken the fast path.
         """
-        if self.phase is not Phase.WAIT or other not in self.blockers:
+        if self.phase is not RecoveryPhase.WAIT or other not in self.blockers:
             return False
         f = self._n // 2
-        return votes > self._n - f - self._e and self._accept(self.noop)
+        return votes > self._n - f - self._fast_path_tolerance and self._accept(self.noop)
 
     # Accept
 
     def on_accept_reply(self, sender: NodeId) -> bool:
         """Record a durable vote and return whether it completes a quorum."""
-        if self.phase is not Phase.ACCEPT:
+        if self.phase is not RecoveryPhase.ACCEPT:
             return False
         self._accepts.add(sender)
-        if len(self._accepts) < self._slow:
+        if len(self._accepts) < self._slow_quorum:
             return False
-        self.phase = Phase.DONE
+        self.phase = RecoveryPhase.DONE
         return True
 
     def _accept_candidate(self) -> bool:
         vote = self.candidate
         assert vote is not None
-        return self._accept(Value(vote.body, vote.count, vote.init_deps, vote.init_seq))
+        return self._accept(InstanceValue(vote.body, vote.count, vote.init_deps, vote.init_seq))
 
-    def _accept(self, value: Value) -> bool:
+    def _accept(self, value: InstanceValue) -> bool:
         assert self.value is None
         self.value = value
-        self.phase = Phase.ACCEPT
+        self.phase = RecoveryPhase.ACCEPT
         return True

@@ -15,9 +15,9 @@ class Settings(CommonSettings, frozen=True, kw_only=True):
 
     policy: str = LEADERLESS
     """A label for display only, since there is no leader election."""
-    answer_ms: int = 250
+    retransmit_timeout_ms: int = 250
     """Base timeout after which a PreAccept or Accept is retransmitted to all peers."""
-    recover_ms: int = 1000
+    recovery_timeout_ms: int = 1000
     """Age at which an unsuspected peer's uncommitted instance is fetched. It is recovered at twice this age."""
-    hold_ms: int = 1000
+    execution_stall_timeout_ms: int = 1000
     """Time for which execution may be blocked before interfering proposals are throttled."""

@@ -5,12 +5,12 @@ from collections.abc import Iterable
 import msgspec
 
 from paxos_twisted.common.types import Slot
-from paxos_twisted.consensus.epaxos.conflicts import ConflictIndex, SavedIndex
-from paxos_twisted.consensus.epaxos.instance import Grid
+from paxos_twisted.consensus.epaxos.conflicts import ConflictIndex, IndexSnapshot
+from paxos_twisted.consensus.epaxos.instance import InstanceSpace
 from paxos_twisted.consensus.epaxos.messages import Deps
 
 
-class Executed(msgspec.Struct, array_like=True, frozen=True, gc=False):
+class ExecutedSet(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """A set of executed instances. It can have gaps, because non-interfering instances execute out of order."""
 
     prefix: tuple[Slot, ...]
@@ -23,47 +23,47 @@ class Executed(msgspec.Struct, array_like=True, frozen=True, gc=False):
         """The highest executed slot in each log."""
         return tuple(above[-1] if above else prefix for prefix, above in zip(self.prefix, self.above, strict=True))
 
-    def holds(self, replica: int, slot: Slot) -> bool:
+    def contains(self, replica: int, slot: Slot) -> bool:
         """Return whether the instance is in the set."""
         return slot <= self.prefix[replica] or slot in self.above[replica]
 
-    def covers(self, other: "Executed") -> bool:
+    def covers(self, other: "ExecutedSet") -> bool:
         """Return whether this set is a superset of `other`."""
         return all(
             other_prefix <= prefix or set(range(prefix + 1, other_prefix + 1)) <= set(above)
             for prefix, above, other_prefix in zip(self.prefix, self.above, other.prefix, strict=True)
-        ) and all(self.holds(replica, slot) for replica, above in enumerate(other.above) for slot in above)
+        ) and all(self.contains(replica, slot) for replica, above in enumerate(other.above) for slot in above)
 
 
-class Part(msgspec.Struct, array_like=True, frozen=True, gc=False):
+class SnapshotState(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The engine state that accompanies the application state in a snapshot."""
 
-    executed: Executed
+    executed: ExecutedSet
     highest: tuple[Slot, ...]
     """The highest slot seen in each log. Its command leader resumes after that slot."""
-    index: SavedIndex
+    index: IndexSnapshot
 
 
 _encoder = msgspec.msgpack.Encoder()
-_decoder = msgspec.msgpack.Decoder(Part)
+_decoder = msgspec.msgpack.Decoder(SnapshotState)
 
 
-def executed_of(grid: Grid) -> Executed:
+def get_executed_set(instances: InstanceSpace) -> ExecutedSet:
     """Return the current set of executed instances."""
-    return Executed(grid.executed, tuple(tuple(sorted(column.above)) for column in grid.columns))
+    return ExecutedSet(instances.executed, tuple(tuple(sorted(log.executed_above)) for log in instances.logs))
 
 
-def nothing(n: int) -> Executed:
+def empty_executed_set(n: int) -> ExecutedSet:
     """Return an empty set for `n` replicas."""
-    return Executed((-1,) * n, ((),) * n)
+    return ExecutedSet((-1,) * n, ((),) * n)
 
 
-def encode_part(grid: Grid, index: ConflictIndex) -> bytes:
+def encode_snapshot_state(instances: InstanceSpace, index: ConflictIndex) -> bytes:
     """Serialize the current engine state."""
-    return _encoder.encode(Part(executed_of(grid), grid.highest, index.saved()))
+    return _encoder.encode(SnapshotState(get_executed_set(instances), instances.highest, index.snapshot()))
 
 
-def inherited(n: int) -> Part:
+def inherited_snapshot_state(n: int) -> SnapshotState:
     """Build the engine state for data that comes from a backup or the previous epoch.
 
     The data counts as slot 0 of every log, and all instances depend on it. A replica that loses the snapshot therefore
@@ -72,25 +72,25 @@ def inherited(n: int) -> Part:
     start = (0,) * n
     index = ConflictIndex(n)
     index.promise(start)
-    return Part(Executed(start, ((),) * n), start, index.saved())
+    return SnapshotState(ExecutedSet(start, ((),) * n), start, index.snapshot())
 
 
-def decode_part(part: bytes, n: int) -> Part:
+def decode_snapshot_state(data: bytes, n: int) -> SnapshotState:
     """Deserialize the engine state. Empty `data` yields `inherited_snapshot_state`.
 
     Raises:
         ValueError: The data is malformed or is not for `n` replicas.
     """
-    if not part:
-        return inherited(n)
+    if not data:
+        return inherited_snapshot_state(n)
     try:
-        found = _decoder.decode(part)
+        state = _decoder.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise ValueError(f"the engine's part of the snapshot does not decode: {error}") from error
+        raise ValueError(f"cannot decode the snapshot's engine state: {error}") from error
     vectors: Iterable[tuple[object, ...]] = (
-        found.executed.prefix, found.executed.above, found.highest, found.index.floor, found.index.promised,
-        found.index.blind,
+        state.executed.prefix, state.executed.above, state.highest, state.index.floor, state.index.promised,
+        state.index.evicted,
     )  # fmt: skip
     if any(len(vector) != n for vector in vectors):
-        raise ValueError(f"the engine's part of the snapshot is not of a cluster of {n} replicas")
-    return found
+        raise ValueError(f"the snapshot's engine state is not for a cluster of {n} replicas")
+    return state

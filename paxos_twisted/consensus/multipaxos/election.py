@@ -14,7 +14,7 @@ from collections.abc import Collection
 from random import Random
 
 from paxos_twisted.common.types import NO_NODE, NO_ROUND, NodeId, Round, Slot
-from paxos_twisted.consensus.multipaxos.messages import AskFollow, WouldFollow
+from paxos_twisted.consensus.multipaxos.messages import PreVote, PreVoteReply
 
 STAGGER_MS = 40
 """Delay between successive nodes' campaigns after the leader is lost. The highest ID goes first."""
@@ -29,38 +29,38 @@ RETRY_MS = 20
 """Initial backoff after a failed campaign. It doubles on each failure, with jitter, up to a ceiling."""
 
 
-class Sticky:
+class StickyElection:
     """The current leader and this node's campaign state. Times are in engine time."""
 
-    def __init__(self, node: NodeId, nodes: int, campaign_ms: int, rng: Random) -> None:
+    def __init__(self, node: NodeId, cluster_size: int, campaign_ms: int, rng: Random) -> None:
         self.node = node
-        self.quorum_size = nodes // 2 + 1
+        self.quorum_size = cluster_size // 2 + 1
         self.campaign_ms = campaign_ms
         self._rng = rng
         self.leader: NodeId = NO_NODE
         self.leader_rnd: Round = NO_ROUND
         """The round of the current or most recent leader. It never decreases."""
-        self.heard_ms = 0
+        self.last_contact_ms = 0
         self.link_lost = False
         """Whether the connection to the leader is down. The leader is then not live, but not yet given up."""
-        self._campaign = rng.getrandbits(31)  # Random, so that replies from before a restart do not match.
+        self._campaign_id = rng.getrandbits(31)  # Random, so that replies from before a restart do not match.
         self._granted: set[NodeId] = set()
         self._denied: set[NodeId] = set()
         self._failures = 0
-        self._next_ms = 0
+        self._next_campaign_ms = 0
         self._yields_until_ms: int | None = None  # None until this node yields after losing a leader.
         self._deadline_ms: int | None = None
-        self._refused: tuple[AskFollow, int] | None = None  # The request and its arrival time.
+        self._last_denied: tuple[PreVote, int] | None = None  # The request and its arrival time.
 
-    def is_working(self, now_ms: int, delay_ms: int) -> bool:
+    def has_live_leader(self, now_ms: int, delay_ms: int) -> bool:
         """Return whether the leader is connected and has made contact within `delay_ms`."""
-        return self.leader != NO_NODE and not self.link_lost and now_ms - self.heard_ms <= delay_ms
+        return self.leader != NO_NODE and not self.link_lost and now_ms - self.last_contact_ms <= delay_ms
 
     def follow(self, leader: NodeId, rnd: Round, now_ms: int) -> bool:
         """Record contact from the leader of `rnd`, and return whether the leader changed."""
         if rnd < self.leader_rnd:
             return False
-        self.heard_ms = now_ms
+        self.last_contact_ms = now_ms
         self._failures = 0
         self._deadline_ms = None
         if leader == self.leader:
@@ -71,18 +71,18 @@ class Sticky:
         self._yields_until_ms = None
         return True
 
-    def lose(self, now_ms: int, connected: Collection[NodeId], is_behind: bool = False) -> None:
+    def on_leader_lost(self, now_ms: int, connected: Collection[NodeId], is_behind: bool = False) -> None:
         """Clear the leader and schedule a campaign, staggered by this node's rank among the `connected` nodes.
 
         A node that `is_behind` goes last, because it would re-propose slots that its peers know to be decided. It still
         campaigns, because it may be the only node connected to a majority. [rule 46]
         """
-        gone, self.leader = self.leader, NO_NODE
+        old_leader, self.leader = self.leader, NO_NODE
         self.link_lost = False
-        rank = sum(1 for other in connected if other > self.node and other != gone)
+        rank = sum(1 for peer in connected if peer > self.node and peer != old_leader)
         if is_behind:
             rank += len(connected)
-        self._next_ms = now_ms + rank * STAGGER_MS
+        self._next_campaign_ms = now_ms + rank * STAGGER_MS
         if self._yields_until_ms is not None and now_ms < self._yields_until_ms:
             self.postpone(self._yields_until_ms)  # This node already yielded when the leader's link went down.
         else:
@@ -94,60 +94,60 @@ class Sticky:
         if self._deadline_ms is not None:
             if now_ms < self._deadline_ms:
                 return False
-            self.fail(now_ms, self.campaign_ms)
-        return self.leader == NO_NODE and now_ms >= self._next_ms
+            self.back_off(now_ms, self.campaign_ms)
+        return self.leader == NO_NODE and now_ms >= self._next_campaign_ms
 
-    def ask(self, now_ms: int, adu: Slot) -> AskFollow:
+    def start_campaign(self, now_ms: int, adu: Slot) -> PreVote:
         """Start a campaign and return the pre-vote request to broadcast."""
-        self._campaign += 1
+        self._campaign_id += 1
         self._granted = {self.node}
         self._denied = set()
         self._deadline_ms = now_ms + self.campaign_ms
-        return AskFollow(self.node, self._campaign, adu)
+        return PreVote(self.node, self._campaign_id, adu)
 
-    def is_won(self, answer: WouldFollow | None = None) -> bool:
+    def record_vote(self, reply: PreVoteReply | None = None) -> bool:
         """Count `reply`, if given, and return True once per campaign when a majority has granted the pre-vote."""
         if self._deadline_ms is None:
             return False
-        if answer is not None:
-            if answer.campaign != self._campaign:
+        if reply is not None:
+            if reply.campaign_id != self._campaign_id:
                 return False
-            (self._granted if answer.granted else self._denied).add(answer.sender)
+            (self._granted if reply.granted else self._denied).add(reply.sender)
         if len(self._granted) < self.quorum_size:
             return False
         self._deadline_ms = None
         return True
 
-    def is_lost(self, nodes: int) -> bool:
+    def is_lost(self, cluster_size: int) -> bool:
         """Return whether enough nodes have denied the pre-vote that it cannot succeed."""
-        return self._deadline_ms is not None and nodes - len(self._denied) < self.quorum_size
+        return self._deadline_ms is not None and cluster_size - len(self._denied) < self.quorum_size
 
-    def fail(self, now_ms: int, ceiling_ms: int) -> None:
+    def back_off(self, now_ms: int, ceiling_ms: int) -> None:
         """Schedule a retry, with exponential backoff and jitter, after a failed campaign or phase 1."""
         self._deadline_ms = None
         backoff = min(RETRY_MS << min(self._failures, 10), ceiling_ms)
         self._failures += 1
-        self._next_ms = now_ms + backoff + self._rng.randrange(backoff + STAGGER_MS)
+        self._next_campaign_ms = now_ms + backoff + self._rng.randrange(backoff + STAGGER_MS)
 
-    def refuse(self, ask: AskFollow, now_ms: int) -> None:
+    def record_denial(self, pre_vote: PreVote, now_ms: int) -> None:
         """Remember a pre-vote that was denied because the leader was live."""
-        self._refused = ask, now_ms
+        self._last_denied = pre_vote, now_ms
 
-    def take_refused(self, now_ms: int) -> AskFollow | None:
+    def pop_recent_denial(self, now_ms: int) -> PreVote | None:
         """Clear the last denied pre-vote, and return it if it arrived within `YIELD_MS`."""
-        refused, self._refused = self._refused, None
-        return refused[0] if refused is not None and now_ms - refused[1] <= YIELD_MS else None
+        denial, self._last_denied = self._last_denied, None
+        return denial[0] if denial is not None and now_ms - denial[1] <= YIELD_MS else None
 
     def postpone(self, until_ms: int) -> None:
         """Do not campaign before `until_ms`."""
-        self._next_ms = max(self._next_ms, until_ms)
+        self._next_campaign_ms = max(self._next_campaign_ms, until_ms)
 
-    def make_way(self, now_ms: int, for_ms: int = YIELD_MS) -> None:
+    def yield_to_candidate(self, now_ms: int, duration_ms: int = YIELD_MS) -> None:
         """Postpone campaigning in favor of another candidate.
 
         This happens only once per lost leader. Otherwise, a candidate that cannot receive replies could keep all other
         nodes from campaigning.
         """
         if self._yields_until_ms is None or self.leader != NO_NODE:
-            self._yields_until_ms = now_ms + for_ms
+            self._yields_until_ms = now_ms + duration_ms
             self.postpone(self._yields_until_ms)

@@ -2,7 +2,7 @@
 
 from paxos_twisted.common.types import NodeId, Round, Slot
 from paxos_twisted.consensus.multipaxos.messages import Accept, Decision, Learn
-from paxos_twisted.consensus.runs import Ranges, RunMap
+from paxos_twisted.consensus.runs import RangeSet, RunMap
 from paxos_twisted.protocol.command import cut_run, slice_run
 
 
@@ -21,13 +21,13 @@ class Tally:
         self.voters = voters
         """Distinct nodes that voted in `rnd`."""
 
-    def cut(self, at: Slot) -> "tuple[Tally, Tally]":
+    def split(self, boundary: Slot) -> "tuple[Tally, Tally]":
         """Split the tally in two, with the second part starting at `boundary`."""
-        head = at - self.slot
-        below, above = (None, None) if self.values is None else cut_run(self.values, self.count, head)
+        head_count = boundary - self.slot
+        below, above = (None, None) if self.values is None else cut_run(self.values, self.count, head_count)
         return (
-            Tally(self.slot, head, self.rnd, below, set(self.voters)),
-            Tally(at, self.count - head, self.rnd, above, set(self.voters)),
+            Tally(self.slot, head_count, self.rnd, below, set(self.voters)),
+            Tally(boundary, self.count - head_count, self.rnd, above, set(self.voters)),
         )
 
 
@@ -43,7 +43,7 @@ class Learner:
         self.node = node
         self.quorum_size = nodes // 2 + 1
         self.tallies: RunMap[Tally] = RunMap()
-        self.decided = Ranges()
+        self.decided = RangeSet()
         """Slots already reported as decided. They are never reported again."""
 
     def handle_accept(self, accept: Accept) -> list[Decision] | None:
@@ -71,11 +71,11 @@ class Learner:
             tally.voters.add(learn.sender)
             if len(tally.voters) < self.quorum_size and learn.values is None:
                 return None
-            decision = self._complete(tally, learn.values)
+            decision = self._try_decide(tally, learn.values)
             return None if decision is None else [decision]
         return self._merge(learn.slot, learn.count, learn.rnd, learn.values, learn.sender)
 
-    def handle_leader(self, rnd: Round, adu: Slot) -> list[Decision] | None:
+    def handle_leader_adu(self, rnd: Round, adu: Slot) -> list[Decision] | None:
         """Handle a report from the leader of `rnd` that all slots up to `adu` are decided.
 
         This decides only slots with an Accept from exactly that round, whose value must be the decided one:
@@ -88,7 +88,7 @@ class Learner:
             The newly decided runs, or None.
         """
         decisions: list[Decision] = []
-        for tally in self.tallies.within(self.tallies.first, adu + 1) if self.tallies else ():
+        for tally in self.tallies.slice(self.tallies.first, adu + 1) if self.tallies else ():
             if tally.rnd == rnd and tally.values is not None:
                 self.tallies.pop(tally)
                 self.decided.add(tally.slot, tally.slot + tally.count)
@@ -118,22 +118,22 @@ class Learner:
         """Handle the general case, in which a run overlaps other runs, other rounds or decided slots."""
         decisions: list[Decision] = []
         for start, stop in self.decided.missing(slot, slot + count):
-            for hole_start, hole_stop in self.tallies.holes(start, stop):
-                self.tallies.put(Tally(hole_start, hole_stop - hole_start, rnd, None, set()))
-            for tally in self.tallies.within(start, stop):
+            for gap_start, gap_stop in self.tallies.gaps(start, stop):
+                self.tallies.put(Tally(gap_start, gap_stop - gap_start, rnd, None, set()))
+            for tally in self.tallies.slice(start, stop):
                 if rnd < tally.rnd:
                     continue
                 if rnd > tally.rnd:
                     tally.rnd, tally.values, tally.voters = rnd, None, set()
                 if sender is not None:
                     tally.voters.add(sender)
-                part = None if values is None else slice_run(values, count, tally.slot - slot, tally.count)
-                decision = self._complete(tally, part)
+                tally_values = None if values is None else slice_run(values, count, tally.slot - slot, tally.count)
+                decision = self._try_decide(tally, tally_values)
                 if decision is not None:
                     decisions.append(decision)
         return decisions or None
 
-    def _complete(self, tally: Tally, values: bytes | None) -> Decision | None:
+    def _try_decide(self, tally: Tally, values: bytes | None) -> Decision | None:
         if values is not None:
             if tally.values is None:
                 tally.values = values

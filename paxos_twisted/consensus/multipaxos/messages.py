@@ -9,35 +9,35 @@ import msgspec
 from msgspec import Meta
 
 from paxos_twisted.common.types import NO_NODE, NO_ROUND, NO_SLOT, NodeId, Round, Slot
-from paxos_twisted.consensus.catch_up import CatchUpReply, CatchUpRequest, FromZero, Reached
+from paxos_twisted.consensus.catch_up import CatchUpReply, CatchUpRequest, SlotNumber, SlotOrNoSlot
 from paxos_twisted.protocol.command import cut_run
 
 Count = Annotated[int, Meta(ge=1)]
-InRound = Annotated[Round, Meta(ge=-1, le=2**60)]
+RoundNumber = Annotated[Round, Meta(ge=-1, le=2**60)]
 
 
 class Prepare(msgspec.Struct, array_like=True, tag=1, frozen=True, gc=False):
     """A request for a promise that covers all slots from `slot` onward. [2.2 phase 1a; section 3]"""
 
     sender: NodeId
-    slot: FromZero
+    slot: SlotNumber
     """The first slot after the sender's decided prefix (`adu + 1`)."""
-    crnd: InRound
+    crnd: RoundNumber
 
 
 class Vote(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """An acceptor's vote in round `vrnd` for the `count` slots starting at `slot`."""
 
-    slot: FromZero
-    vrnd: InRound
+    slot: SlotNumber
+    vrnd: RoundNumber
     vval: bytes
     count: Count = 1
 
-    def cut(self, at: Slot) -> "tuple[Vote, Vote]":
+    def split(self, boundary: Slot) -> "tuple[Vote, Vote]":
         """Split the vote in two, with the second part starting at `boundary`."""
-        below, above = cut_run(self.vval, self.count, at - self.slot)
-        head = at - self.slot
-        return Vote(self.slot, self.vrnd, below, head), Vote(at, self.vrnd, above, self.count - head)
+        below, above = cut_run(self.vval, self.count, boundary - self.slot)
+        head_count = boundary - self.slot
+        return Vote(self.slot, self.vrnd, below, head_count), Vote(boundary, self.vrnd, above, self.count - head_count)
 
 
 class Promise(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False):
@@ -45,10 +45,10 @@ class Promise(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False):
 
     to: NodeId
     sender: NodeId
-    rnd: InRound
+    rnd: RoundNumber
     votes: tuple[Vote, ...]
     """All votes from `Prepare.slot` onward in slot order, including those for decided slots."""
-    first: FromZero = 0
+    first: SlotNumber = 0
     """The sender's first uncompacted slot. All earlier slots are decided."""
 
 
@@ -56,21 +56,21 @@ class Accept(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False):
     """A request to vote for a run of values starting at `slot`. [2.2 phase 2a]"""
 
     sender: NodeId
-    slot: FromZero
-    rnd: InRound
+    slot: SlotNumber
+    rnd: RoundNumber
     values: bytes
     """Encoded commands, exactly as they arrived."""
     count: Count = 1
-    adu: Reached = NO_SLOT
+    adu: SlotOrNoSlot = NO_SLOT
     """The leader's decided prefix, piggybacked to save a `Decided` message."""
 
-    def cut(self, at: Slot) -> "tuple[Accept, Accept]":
+    def split(self, boundary: Slot) -> "tuple[Accept, Accept]":
         """Split the request in two, with the second part starting at `boundary`."""
-        below, above = cut_run(self.values, self.count, at - self.slot)
-        head = at - self.slot
+        below, above = cut_run(self.values, self.count, boundary - self.slot)
+        head_count = boundary - self.slot
         return (
-            Accept(self.sender, self.slot, self.rnd, below, head, self.adu),
-            Accept(self.sender, at, self.rnd, above, self.count - head, self.adu),
+            Accept(self.sender, self.slot, self.rnd, below, head_count, self.adu),
+            Accept(self.sender, boundary, self.rnd, above, self.count - head_count, self.adu),
         )
 
 
@@ -81,8 +81,8 @@ class Learn(msgspec.Struct, array_like=True, tag=4, frozen=True, gc=False):
     """
 
     sender: NodeId
-    slot: FromZero
-    rnd: InRound
+    slot: SlotNumber
+    rnd: RoundNumber
     values: bytes | None = None
     count: Count = 1
 
@@ -91,29 +91,29 @@ class Reject(msgspec.Struct, array_like=True, tag=5, frozen=True, gc=False):
     """A rejection with the sender's promised round and `adu`. It is only a hint and never counts as a vote."""
 
     sender: NodeId
-    rnd: InRound
-    adu: Reached
+    rnd: RoundNumber
+    adu: SlotOrNoSlot
 
 
-class AskFollow(msgspec.Struct, array_like=True, tag=6, frozen=True, gc=False):
+class PreVote(msgspec.Struct, array_like=True, tag=6, frozen=True, gc=False):
     """A request for support, sent before the candidate increments its round. [Raft dissertation, 9.6]"""
 
     sender: NodeId
-    campaign: int
+    campaign_id: int
     """An ID that matches replies to this campaign."""
-    adu: Reached
+    adu: SlotOrNoSlot
 
 
-class WouldFollow(msgspec.Struct, array_like=True, tag=7, frozen=True, gc=False):
+class PreVoteReply(msgspec.Struct, array_like=True, tag=7, frozen=True, gc=False):
     """The reply to a `PreVote`."""
 
     sender: NodeId
-    campaign: int
+    campaign_id: int
     granted: bool
     leader: NodeId
     """The sender's current leader, or `NO_NODE`."""
-    rnd: InRound
-    adu: Reached
+    rnd: RoundNumber
+    adu: SlotOrNoSlot
 
 
 class HeartbeatRequest(msgspec.Struct, array_like=True, tag=8, frozen=True, gc=False):
@@ -122,10 +122,10 @@ class HeartbeatRequest(msgspec.Struct, array_like=True, tag=8, frozen=True, gc=F
     sender: NodeId
     stamp: int
     """Sender's engine time (ms), echoed in the reply."""
-    leading: InRound
+    leader_rnd: RoundNumber
     """The round in which the sender is the leader, or `NO_ROUND`."""
-    adu: Reached
-    first: Reached
+    adu: SlotOrNoSlot
+    first: SlotOrNoSlot
     """The first slot that the sender can serve from its log."""
     lag_ms: int
     """Age of the sender's oldest pending write, or 0 if there is none."""
@@ -136,8 +136,8 @@ class HeartbeatReply(msgspec.Struct, array_like=True, tag=9, frozen=True, gc=Fal
 
     sender: NodeId
     stamp: int
-    adu: Reached
-    first: Reached
+    adu: SlotOrNoSlot
+    first: SlotOrNoSlot
     lag_ms: int
 
 
@@ -145,15 +145,15 @@ class Resign(msgspec.Struct, array_like=True, tag=12, frozen=True, gc=False):
     """A notice that the leader of `rnd` has stepped down, so an election can start immediately."""
 
     sender: NodeId
-    rnd: InRound
+    rnd: RoundNumber
 
 
 class Decided(msgspec.Struct, array_like=True, tag=13, frozen=True, gc=False):
     """The leader's notice that all slots up to `adu` are decided, with any values that it proposed in `rnd`."""
 
     sender: NodeId
-    rnd: InRound
-    adu: Reached
+    rnd: RoundNumber
+    adu: SlotOrNoSlot
 
 
 Message = (
@@ -162,8 +162,8 @@ Message = (
     | Accept
     | Learn
     | Reject
-    | AskFollow
-    | WouldFollow
+    | PreVote
+    | PreVoteReply
     | HeartbeatRequest
     | HeartbeatReply
     | CatchUpRequest
@@ -182,11 +182,13 @@ class Decision(msgspec.Struct, frozen=True, gc=False):
     rnd: Round = NO_ROUND
     """The round in which the values were decided, or `NO_ROUND` if they came from catch-up."""
 
-    def cut(self, at: Slot) -> "tuple[Decision, Decision]":
+    def split(self, boundary: Slot) -> "tuple[Decision, Decision]":
         """Split the decision in two, with the second part starting at `boundary`."""
-        head = at - self.slot
-        below, above = cut_run(self.value, self.count, head)
-        return Decision(below, self.slot, head, self.rnd), Decision(above, at, self.count - head, self.rnd)
+        head_count = boundary - self.slot
+        below, above = cut_run(self.value, self.count, head_count)
+        return Decision(below, self.slot, head_count, self.rnd), Decision(
+            above, boundary, self.count - head_count, self.rnd
+        )
 
 
 __all__ = [
@@ -194,7 +196,6 @@ __all__ = [
     "NO_ROUND",
     "NO_SLOT",
     "Accept",
-    "AskFollow",
     "CatchUpReply",
     "CatchUpRequest",
     "Decided",
@@ -203,10 +204,11 @@ __all__ = [
     "HeartbeatRequest",
     "Learn",
     "Message",
+    "PreVote",
+    "PreVoteReply",
     "Prepare",
     "Promise",
     "Reject",
     "Resign",
     "Vote",
-    "WouldFollow",
 ]

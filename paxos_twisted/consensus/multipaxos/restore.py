@@ -8,11 +8,18 @@ from paxos_twisted.common.types import NO_ROUND, NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.engine import DecidedRun
 from paxos_twisted.consensus.multipaxos.acceptor import Acceptor
 from paxos_twisted.consensus.multipaxos.messages import Vote
-from paxos_twisted.consensus.records import Chosen, Header, LogRecord, Promised, Reached, Voted
-from paxos_twisted.consensus.runs import Ranges, RunMap
+from paxos_twisted.consensus.records import (
+    AduRecord,
+    DecisionRecord,
+    LogRecord,
+    PromiseRecord,
+    RecordHeader,
+    VoteRecord,
+)
+from paxos_twisted.consensus.runs import RangeSet, RunMap
 
 
-class Restored(msgspec.Struct):
+class RecoveredState(msgspec.Struct):
     """The state recovered from a node's log."""
 
     acceptor: Acceptor
@@ -22,8 +29,8 @@ class Restored(msgspec.Struct):
 
 
 def restore(
-    node: NodeId, entries: Sequence[LogRecord], lost: Sequence[Header], snapshot: Slot, applied: Slot
-) -> Restored:
+    node: NodeId, entries: Sequence[LogRecord], lost: Sequence[RecordHeader], snapshot: Slot, applied: Slot
+) -> RecoveredState:
     """Rebuild a node's state from its log.
 
     Args:
@@ -35,43 +42,43 @@ def restore(
     """
     acceptor = Acceptor(node)
     chosen: RunMap[DecidedRun] = RunMap()
-    mark = NO_SLOT
+    recorded_adu = NO_SLOT
     for entry in entries:
         match entry:
-            case Promised(rnd=rnd):
+            case PromiseRecord(rnd=rnd):
                 acceptor.rnd = max(acceptor.rnd, rnd)
-            case Voted(rnd=rnd, slot=slot, count=count, values=values, adu=adu):
+            case VoteRecord(rnd=rnd, slot=slot, count=count, values=values, adu=adu):
                 acceptor.rnd = max(acceptor.rnd, rnd)
                 acceptor.votes.put(Vote(slot, rnd, values, count))
-                mark = max(mark, adu)
-            case Chosen(slot=slot, count=count, values=values):
+                recorded_adu = max(recorded_adu, adu)
+            case DecisionRecord(slot=slot, count=count, values=values):
                 chosen.put(DecidedRun(slot, count, values))
-            case Reached(adu=adu):
-                mark = max(mark, adu)
-    unknown = Ranges()  # Slots whose decided value may have been in a corrupt record.
+            case AduRecord(adu=adu):
+                recorded_adu = max(recorded_adu, adu)
+    unreadable = RangeSet()  # Slots whose decided value may have been in a corrupt record.
     for header in lost:
         acceptor.rnd = max(acceptor.rnd, header.rnd)
         stop = header.slot + header.count
         if header.slot < 0 or stop <= snapshot + 1:
             continue
-        if header.rnd == NO_ROUND or not acceptor.voted_since(header.slot, header.count, header.rnd):
-            unknown.add(header.slot, stop)
-        if header.rnd != NO_ROUND and not acceptor.voted_since(header.slot, header.count, header.rnd):
-            acceptor.silent.add(header.slot, stop)
+        if header.rnd == NO_ROUND or not acceptor.has_voted_since(header.slot, header.count, header.rnd):
+            unreadable.add(header.slot, stop)
+        if header.rnd != NO_ROUND and not acceptor.has_voted_since(header.slot, header.count, header.rnd):
+            acceptor.corrupt_slots.add(header.slot, stop)
     acceptor.truncate(snapshot + 1)
     decided: list[DecidedRun] = []
     adu = applied
     if applied == snapshot:
-        decided = _decided_after(applied, mark, acceptor.votes, chosen, unknown)
+        decided = _collect_decided(applied, recorded_adu, acceptor.votes, chosen, unreadable)
         if decided:
             adu = decided[-1].slot + decided[-1].count - 1
     if adu > NO_SLOT:
-        acceptor.forget_loss(0, adu + 1)
-    return Restored(acceptor, decided, adu)
+        acceptor.mark_repaired(0, adu + 1)
+    return RecoveredState(acceptor, decided, adu)
 
 
-def _decided_after(
-    applied: Slot, mark: Slot, votes: RunMap[Vote], chosen: RunMap[DecidedRun], unknown: Ranges
+def _collect_decided(
+    applied: Slot, recorded_adu: Slot, votes: RunMap[Vote], chosen: RunMap[DecidedRun], unreadable: RangeSet
 ) -> list[DecidedRun]:
     """Return the decided runs in `(applied, recorded_adu]`, stopping at the first gap.
 
@@ -80,18 +87,18 @@ def _decided_after(
     """
     decided: list[DecidedRun] = []
     slot = applied + 1
-    while slot <= mark:
-        run = chosen.at(slot)
+    while slot <= recorded_adu:
+        run = chosen.find(slot)
         if run is not None:
-            run = chosen.within(slot, min(run.slot + run.count, mark + 1))[0]
+            run = chosen.slice(slot, min(run.slot + run.count, recorded_adu + 1))[0]
         else:
-            vote = votes.at(slot)
-            if vote is None or slot in unknown:
+            vote = votes.find(slot)
+            if vote is None or slot in unreadable:
                 break
-            stop = min(vote.slot + vote.count, mark + 1)
-            stop = chosen.holes(slot, stop)[0][1]
-            stop = unknown.missing(slot, stop)[0][1]
-            vote = votes.within(slot, stop)[0]
+            stop = min(vote.slot + vote.count, recorded_adu + 1)
+            stop = chosen.gaps(slot, stop)[0][1]
+            stop = unreadable.missing(slot, stop)[0][1]
+            vote = votes.slice(slot, stop)[0]
             run = DecidedRun(vote.slot, vote.count, vote.vval)
         decided.append(run)
         slot = run.slot + run.count

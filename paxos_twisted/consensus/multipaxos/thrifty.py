@@ -22,14 +22,14 @@ from typing import Final
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.multipaxos.messages import Accept
 
-TICKS_MAX: Final = 5
+FLUSH_TICKS_MAX: Final = 5
 """Maximum number of ticks between flushes."""
 
-HELD_BYTES_MAX: Final = 128 * 1024
+BUFFERED_BYTES_MAX: Final = 128 * 1024
 """Buffer size that forces a flush. Larger batches would stall the deferred peers or make them appear to lag."""
 
 
-class Spares:
+class ThriftySender:
     """Selector of the immediate receivers of a leader's Accepts, with a buffer for the other peers.
 
     Args:
@@ -38,67 +38,70 @@ class Spares:
         run_bytes: The size limit of a merged Accept.
     """
 
-    def __init__(self, others: tuple[NodeId, ...], needed: int, run_bytes: int) -> None:
-        self.others = others
-        self.needed = needed
-        self.receivers = others
+    def __init__(self, peers: tuple[NodeId, ...], required_peers: int, run_bytes: int) -> None:
+        self.peers = peers
+        self.required_peers = required_peers
+        self.receivers = peers
         """The peers that receive the next Accept immediately."""
-        self.asked: Slot = NO_SLOT
+        self.probe_slot: Slot = NO_SLOT
         """The first slot of the run whose replies select the fastest peers, or `NO_SLOT`."""
-        self._ticks = 0
-        self._newest: Slot = NO_SLOT
-        self._newest_at_tick: Slot = NO_SLOT
-        self._quick: list[NodeId] = []
-        self._held: list[Accept] = []
-        self._held_bytes = 0
+        self._ticks_since_flush = 0
+        self._last_proposed: Slot = NO_SLOT
+        self._last_proposed_at_tick: Slot = NO_SLOT
+        self._fastest_peers: list[NodeId] = []
+        self._buffered: list[Accept] = []
+        self._buffered_bytes = 0
         self._run_bytes = run_bytes
 
     def propose(self, accept: Accept) -> bool:
         """Record an Accept that is being sent to `receivers`, and return whether the buffer must be flushed."""
-        self._newest = accept.slot + accept.count - 1
-        if self.receivers is not self.others:
-            self._held.append(accept)
-            self._held_bytes += len(accept.values)
-            return self._held_bytes >= HELD_BYTES_MAX
-        if self.asked == NO_SLOT:
-            self.asked = accept.slot
+        self._last_proposed = accept.slot + accept.count - 1
+        if self.receivers is not self.peers:
+            self._buffered.append(accept)
+            self._buffered_bytes += len(accept.values)
+            return self._buffered_bytes >= BUFFERED_BYTES_MAX
+        if self.probe_slot == NO_SLOT:
+            self.probe_slot = accept.slot
         return False
 
     def on_vote(self, node: NodeId) -> None:
         """Record a vote for the run at `probe_slot`, and narrow `receivers` once enough peers have voted."""
-        if node not in self._quick:
-            self._quick.append(node)
-            if len(self._quick) == self.needed < len(self.others):
-                self.receivers = tuple(self._quick)
-                self.asked = NO_SLOT
+        if node not in self._fastest_peers:
+            self._fastest_peers.append(node)
+            if len(self._fastest_peers) == self.required_peers < len(self.peers):
+                self.receivers = tuple(self._fastest_peers)
+                self.probe_slot = NO_SLOT
 
-    def is_due(self, adu: Slot) -> bool:
+    def poll_flush(self, adu: Slot) -> bool:
         """Count a tick and return whether a flush is due.
 
         A flush is due after `FLUSH_TICKS_MAX` ticks, when a slot has been undecided since the previous tick, or when
         nothing was proposed since the previous tick.
         """
-        before, self._newest_at_tick = self._newest_at_tick, self._newest
-        self._ticks += 1
-        return self._ticks >= TICKS_MAX or adu < before or before == self._newest
+        previous, self._last_proposed_at_tick = self._last_proposed_at_tick, self._last_proposed
+        self._ticks_since_flush += 1
+        return self._ticks_since_flush >= FLUSH_TICKS_MAX or adu < previous or previous == self._last_proposed
 
-    def take(self, adu: Slot) -> tuple[tuple[NodeId, ...], list[Accept]]:
+    def flush(self, adu: Slot) -> tuple[tuple[NodeId, ...], list[Accept]]:
         """Return the deferred peers and their merged Accepts, and resume sending to all peers.
 
         Runs are not merged across `adu`, because the receiver would immediately have to split them there.
         """
-        spares = tuple(node for node in self.others if node not in self.receivers)
-        decided = [accept for accept in self._held if accept.slot <= adu]
-        accepts = [*joined(decided, self._run_bytes), *joined(self._held[len(decided) :], self._run_bytes)]
-        self._held.clear()
-        self._held_bytes = self._ticks = 0
-        self.receivers = self.others
-        self.asked = NO_SLOT
-        self._quick.clear()
-        return spares, accepts
+        deferred_peers = tuple(node for node in self.peers if node not in self.receivers)
+        decided = [accept for accept in self._buffered if accept.slot <= adu]
+        accepts = [
+            *merge_accepts(decided, self._run_bytes),
+            *merge_accepts(self._buffered[len(decided) :], self._run_bytes),
+        ]
+        self._buffered.clear()
+        self._buffered_bytes = self._ticks_since_flush = 0
+        self.receivers = self.peers
+        self.probe_slot = NO_SLOT
+        self._fastest_peers.clear()
+        return deferred_peers, accepts
 
 
-def joined(accepts: Iterable[Accept], run_bytes: int) -> Iterator[Accept]:
+def merge_accepts(accepts: Iterable[Accept], run_bytes: int) -> Iterator[Accept]:
     """Merge adjacent Accepts of one round into runs of at most `run_bytes`. Oversized ones are left intact."""
     bodies: list[bytes] = []
     first: Accept | None = None

@@ -6,58 +6,58 @@ import msgspec
 from msgspec import Meta
 
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.catch_up import CatchUpReply, CatchUpRequest, FromZero, Reached
+from paxos_twisted.consensus.catch_up import CatchUpReply, CatchUpRequest, SlotNumber, SlotOrNoSlot
 from paxos_twisted.consensus.multipaxos.messages import Count
 from paxos_twisted.consensus.multipaxos.messages import Message as ViewMessage
-from paxos_twisted.consensus.primary_backup.view import FromOne, View
+from paxos_twisted.consensus.primary_backup.view import View, WireViewNumber
 
 LINEAGE_MAX = 32
 """Maximum number of views listed in `NewView.lineage`."""
 
 
-class ViewPart(msgspec.Struct, array_like=True, tag=70, frozen=True, gc=False):
+class ViewLogMessage(msgspec.Struct, array_like=True, tag=70, frozen=True, gc=False):
     """An envelope for a message of the embedded Multi-Paxos instance that decides views."""
 
     sender: NodeId
     message: ViewMessage
 
 
-class Canvass(msgspec.Struct, array_like=True, tag=71, frozen=True, gc=False):
+class ViewPreVote(msgspec.Struct, array_like=True, tag=71, frozen=True, gc=False):
     """A request for support, sent before proposing a view change. [Raft dissertation, 9.6]
 
     The sender needs replies from a majority, so a node behind an inbound partition cannot disrupt the view.
     """
 
     sender: NodeId
-    campaign: int
+    campaign_id: int
     """An ID that matches replies to this request."""
-    epoch: FromOne
+    view_number: WireViewNumber
     """The view to replace."""
-    takes_over: bool
+    is_takeover: bool
     """True if the sender wants to become the primary, and False if it is the primary and is changing its backups."""
 
 
-class Support(msgspec.Struct, array_like=True, tag=72, frozen=True, gc=False):
+class ViewPreVoteReply(msgspec.Struct, array_like=True, tag=72, frozen=True, gc=False):
     """The reply to a `ViewPreVote`."""
 
     sender: NodeId
-    campaign: int
+    campaign_id: int
     granted: bool
     """False if the sender knows of a later view, or if a takeover would depose a live primary."""
 
 
-class ViewWanted(msgspec.Struct, array_like=True, tag=73, frozen=True, gc=False):
+class ViewChangeRequest(msgspec.Struct, array_like=True, tag=73, frozen=True, gc=False):
     """A request that the view log's leader propose an encoded `ViewChange`."""
 
     sender: NodeId
     change: Annotated[bytes, Meta(max_length=1024)]
 
 
-class ViewTold(msgspec.Struct, array_like=True, tag=74, frozen=True, gc=False):
+class ViewSnapshot(msgspec.Struct, array_like=True, tag=74, frozen=True, gc=False):
     """The view as of `slot`, sent in place of compacted view log entries."""
 
     sender: NodeId
-    slot: FromZero
+    slot: SlotNumber
     view: View
 
 
@@ -73,11 +73,11 @@ class NewView(msgspec.Struct, array_like=True, tag=75, frozen=True, gc=False):
 
     sender: NodeId
     view: View
-    start: FromZero
+    start: SlotNumber
     """The end (exclusive) of the committed prefix, which every member of the view stores."""
-    stop: FromZero
+    stop: SlotNumber
     """The end (exclusive) of the primary's log when the view began. Older entries beyond it are discarded."""
-    lineage: Annotated[tuple[tuple[FromOne, FromZero], ...], Meta(max_length=LINEAGE_MAX)] = ()
+    lineage: Annotated[tuple[tuple[WireViewNumber, SlotNumber], ...], Meta(max_length=LINEAGE_MAX)] = ()
     """The `(view number, stop)` of recent views, oldest first. No-partitions mode uses it to detect a split brain."""
 
 
@@ -85,11 +85,11 @@ class Update(msgspec.Struct, array_like=True, tag=76, frozen=True, gc=False):
     """The primary's request to store commands in the slots starting at `slot`."""
 
     sender: NodeId
-    epoch: FromOne
-    slot: FromZero
+    view_number: WireViewNumber
+    slot: SlotNumber
     values: bytes
     """Encoded commands, exactly as they arrived."""
-    commit: Reached
+    commit: SlotOrNoSlot
     """The last slot of the primary's committed prefix."""
     count: Count = 1
 
@@ -98,8 +98,8 @@ class Ack(msgspec.Struct, array_like=True, tag=77, frozen=True, gc=False):
     """An acknowledgment that every slot up to `slot` is durable, and either committed or from this view."""
 
     sender: NodeId
-    epoch: FromOne
-    slot: Reached
+    view_number: WireViewNumber
+    slot: SlotOrNoSlot
 
 
 class Deposed(msgspec.Struct, array_like=True, tag=78, frozen=True, gc=False):
@@ -113,25 +113,25 @@ class Commit(msgspec.Struct, array_like=True, tag=79, frozen=True, gc=False):
     """A notice that all slots up to `slot` are committed, sent when no `Update` carries it."""
 
     sender: NodeId
-    epoch: FromOne
-    slot: Reached
+    view_number: WireViewNumber
+    slot: SlotOrNoSlot
 
 
-class Standing(msgspec.Struct, array_like=True, tag=80, frozen=True, gc=False):
+class Heartbeat(msgspec.Struct, array_like=True, tag=80, frozen=True, gc=False):
     """A liveness probe or its reply, with the sender's status. A reply proves that the link works both ways."""
 
     sender: NodeId
-    is_answer: bool
-    epoch: FromOne
+    is_reply: bool
+    view_number: WireViewNumber
     """The highest view that the sender knows of."""
-    entered: FromOne
+    entered_view_number: WireViewNumber
     """The view whose updates the sender accepts."""
-    serving: bool
+    is_serving: bool
     """Whether the sender is the active primary of `view_number`."""
-    able: bool
+    is_eligible: bool
     """Whether the sender can be in a view. See `PrimaryBackup.is_eligible`."""
-    adu: Reached
-    first: FromZero
+    adu: SlotOrNoSlot
+    first: SlotNumber
     """The first slot that the sender can serve from its log."""
     lag_ms: int
     """Age of the sender's oldest pending write, or 0 if there is none."""
@@ -141,24 +141,24 @@ class Resign(msgspec.Struct, array_like=True, tag=81, frozen=True, gc=False):
     """A notice that the primary has stepped down, so its successor can take over immediately."""
 
     sender: NodeId
-    epoch: FromOne
+    view_number: WireViewNumber
     is_leaving: bool
     """Whether the sender is shutting down and should be left out of the next view."""
 
 
 Message = (
-    ViewPart
-    | Canvass
-    | Support
-    | ViewWanted
-    | ViewTold
+    ViewLogMessage
+    | ViewPreVote
+    | ViewPreVoteReply
+    | ViewChangeRequest
+    | ViewSnapshot
     | ViewDecided
     | NewView
     | Update
     | Ack
     | Deposed
     | Commit
-    | Standing
+    | Heartbeat
     | Resign
     | CatchUpRequest
     | CatchUpReply

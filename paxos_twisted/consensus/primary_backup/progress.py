@@ -15,56 +15,56 @@ from collections import deque
 from collections.abc import Iterable
 
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
-from paxos_twisted.consensus.primary_backup.log import Entry
+from paxos_twisted.consensus.primary_backup.log import LogEntry
 from paxos_twisted.consensus.primary_backup.view import View
 
 
-class Follower:
+class FollowerProgress:
     """The primary's replication state for one peer. Times are in engine time."""
 
     __slots__ = (
-        "_flight",
+        "_in_flight",
         "_sent_ms",
         "acked",
-        "flight_bytes",
         "has_entered",
-        "is_sent",
-        "join_mark",
-        "next",
-        "owing_since_ms",
+        "in_flight_bytes",
+        "is_streaming",
+        "join_watermark",
+        "next_position",
         "resend_ms",
+        "unacked_since_ms",
     )
 
-    def __init__(self, start: Slot, is_sent: bool, resend_ms: int) -> None:
+    def __init__(self, start: Slot, is_streaming: bool, resend_ms: int) -> None:
         self.has_entered = False
         """Whether the peer has acknowledged this view."""
-        self.is_sent = is_sent
+        self.is_streaming = is_streaming
         """Whether the peer receives updates. Nodes outside the view do so only when nearly caught up."""
-        self.next = start
+        self.next_position = start
         """The next slot to send."""
         self.acked: Slot = NO_SLOT
         """The last slot that the peer has acknowledged in this view."""
-        self.join_mark: Slot = NO_SLOT
+        self.join_watermark: Slot = NO_SLOT
         """The slot that the peer must acknowledge to become a joining node."""
-        self.owing_since_ms: int | None = None
+        self.unacked_since_ms: int | None = None
         """The time since which the peer has had unacknowledged entries without making progress, or None."""
         self.resend_ms = resend_ms
         """The current retransmission timeout."""
-        self.flight_bytes = 0
+        self.in_flight_bytes = 0
         """The size of the entries that are sent but not acknowledged."""
         self._sent_ms = 0  # Start of the retransmission timer.
-        self._flight: deque[tuple[Slot, int]] = deque()  # Pairs of (stop slot, size).
+        self._in_flight: deque[tuple[Slot, int]] = deque()  # Pairs of (stop slot, size).
 
-    def on_sent(self, entry: Entry, now_ms: int) -> None:
+    def on_sent(self, entry: LogEntry, now_ms: int) -> None:
         """Record that `entry`, which must start at `next_slot`, was sent."""
-        assert entry.slot == self.next
-        if not self._flight:
+        assert entry.slot == self.next_position
+        if not self._in_flight:
             self._sent_ms = now_ms
-        if self.owing_since_ms is None:
-            self.owing_since_ms = now_ms
-        self.next = entry.stop
-        self.flight_bytes += len(entry.body)
-        self._flight.append((entry.stop, len(entry.body)))
+        if self.unacked_since_ms is None:
+            self.unacked_since_ms = now_ms
+        self.next_position = entry.stop
+        self.in_flight_bytes += len(entry.body)
+        self._in_flight.append((entry.stop, len(entry.body)))
 
     def on_ack(self, slot: Slot, now_ms: int, resend_ms: int) -> bool:
         """Record a cumulative acknowledgment and return whether it made progress."""
@@ -73,26 +73,26 @@ class Follower:
             return False
         self.acked = slot
         self.resend_ms = resend_ms
-        self.next = max(self.next, slot + 1)
-        while self._flight and self._flight[0][0] <= slot + 1:
-            self.flight_bytes -= self._flight.popleft()[1]
+        self.next_position = max(self.next_position, slot + 1)
+        while self._in_flight and self._in_flight[0][0] <= slot + 1:
+            self.in_flight_bytes -= self._in_flight.popleft()[1]
         self._sent_ms = now_ms
-        self.owing_since_ms = now_ms if self._flight else None
+        self.unacked_since_ms = now_ms if self._in_flight else None
         return True
 
     def is_overdue(self, now_ms: int) -> bool:
         """Return whether the retransmission timer has expired."""
-        return bool(self._flight) and now_ms - self._sent_ms >= self.resend_ms
+        return bool(self._in_flight) and now_ms - self._sent_ms >= self.resend_ms
 
     def rewind(self, first: Slot, resend_max_ms: int) -> None:
         """Rewind to the first unacknowledged slot, but not below `first`, and double the timeout."""
-        self._flight.clear()
-        self.flight_bytes = 0
-        self.next = max(self.acked + 1, first)
+        self._in_flight.clear()
+        self.in_flight_bytes = 0
+        self.next_position = max(self.acked + 1, first)
         self.resend_ms = min(2 * self.resend_ms, resend_max_ms)
 
 
-class Primary:
+class PrimaryState:
     """The primary's replication state for one view.
 
     Args:
@@ -105,47 +105,51 @@ class Primary:
     """
 
     def __init__(
-        self, node: NodeId, view: View, start: Slot, end: Slot, others: Iterable[NodeId], resend_ms: int
+        self, node: NodeId, view: View, start: Slot, end: Slot, peers: Iterable[NodeId], resend_ms: int
     ) -> None:
         self.node = node
         self.view = view
         self.start = start
-        self.end = end
+        self.end_position = end
         """The last assigned slot. It never decreases."""
         self.stop = end + 1
         """The end (exclusive) of the slots inherited from the previous view."""
-        self.is_filled = False
+        self.is_takeover_complete = False
         """Whether the slots inherited from another primary are committed."""
         self.acked = NO_SLOT
         """The last slot that is durable locally."""
-        self.followers = {other: Follower(start, other in view.members, resend_ms) for other in others if other != node}
+        self.followers = {
+            peer: FollowerProgress(start, peer in view.members, resend_ms) for peer in peers if peer != node
+        }
         self.joining: set[NodeId] = set()
         """Nodes outside the view whose acknowledgments are already required."""
-        self.asked: set[NodeId] = set()
+        self.requested: set[NodeId] = set()
         """The joining nodes that appear in a requested view change."""
 
     @property
     def required(self) -> set[NodeId]:
         """The peers that must acknowledge a slot before it commits."""
-        return set(self.view.queue) | self.joining
+        return set(self.view.backups) | self.joining
 
-    def committed(self) -> Slot:
+    def commit_point(self) -> Slot:
         """Return the last slot that is durable locally and on all required peers."""
-        return min(self.acked, *(self.followers[node].acked for node in self.required), self.end)
+        return min(self.acked, *(self.followers[node].acked for node in self.required), self.end_position)
 
-    def lag_of(self, node: NodeId) -> int:
+    def replication_lag(self, node: NodeId) -> int:
         """Return the number of assigned slots that `node` has not acknowledged, or 0 if it is not required."""
-        return max(self.end - max(self.followers[node].acked, self.start - 1), 0) if node in self.required else 0
+        return (
+            max(self.end_position - max(self.followers[node].acked, self.start - 1), 0) if node in self.required else 0
+        )
 
-    def let_go(self, node: NodeId) -> None:
+    def cancel_join(self, node: NodeId) -> None:
         """Stop streaming to a node outside the view, unless a view that includes it was already requested."""
         follower = self.followers[node]
-        if node not in self.view.members and node not in self.asked:
+        if node not in self.view.members and node not in self.requested:
             self.joining.discard(node)
-            follower.is_sent = False
-            follower.join_mark = NO_SLOT
+            follower.is_streaming = False
+            follower.join_watermark = NO_SLOT
 
-    def slowest(self) -> NodeId:
+    def slowest_node(self) -> NodeId:
         """Return the node with the lowest acknowledged slot among this one and the required peers."""
         acked = {node: self.followers[node].acked for node in sorted(self.required)}
         acked[self.node] = self.acked

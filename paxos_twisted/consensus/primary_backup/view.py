@@ -8,26 +8,26 @@ from msgspec import Meta
 
 from paxos_twisted.common.limits import NODE_ID_MAX, NODES_MAX
 from paxos_twisted.common.types import NO_NODE, NodeId
-from paxos_twisted.protocol.command import array_of
+from paxos_twisted.protocol.command import wrap_in_array
 
-Epoch = int
+ViewNumber = int
 """The sequence number of a view. A primary with a higher number supersedes one with a lower number."""
 
-FIRST_EPOCH: Epoch = 1
+FIRST_VIEW_NUMBER: ViewNumber = 1
 """The number of the view defined by the configuration or a reconfiguration command.
 
 Only a primary that has just applied that command serves in this view. Any other must request a new view first.
 """
 
 Members = Annotated[tuple[Annotated[NodeId, Meta(ge=-1, le=NODE_ID_MAX)], ...], Meta(max_length=NODES_MAX)]
-FromOne = Annotated[Epoch, Meta(ge=0, le=2**60)]
+WireViewNumber = Annotated[ViewNumber, Meta(ge=0, le=2**60)]
 Nonce = Annotated[int, Meta(ge=0, le=2**62)]
 
 
 class View(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """A numbered assignment of the primary and backup roles."""
 
-    epoch: FromOne
+    number: WireViewNumber
     members: Members
     """The primary, then its backups in order of succession. Each stores all slots committed in earlier views."""
     nonce: Nonce = 0
@@ -42,7 +42,7 @@ class View(msgspec.Struct, array_like=True, frozen=True, gc=False):
         return self.members[0] if self.members else NO_NODE
 
     @property
-    def queue(self) -> tuple[NodeId, ...]:
+    def backups(self) -> tuple[NodeId, ...]:
         """The backups, in order of succession."""
         return self.members[1:]
 
@@ -53,7 +53,7 @@ class ViewChange(msgspec.Struct, array_like=True, tag=1, frozen=True, gc=False):
     The new primary, `members[0]`, always requests it. One decision fixes the primary, backups and view number.
     """
 
-    epoch: FromOne
+    view_number: WireViewNumber
     members: Members
     nonce: Nonce
 
@@ -67,12 +67,12 @@ def encode_change(change: ViewChange) -> bytes:
     return _encode(change)
 
 
-def first_view(members: Sequence[NodeId], named: Sequence[NodeId] = ()) -> View:
+def first_view(members: Sequence[NodeId], member_order: Sequence[NodeId] = ()) -> View:
     """Return the initial view, which all nodes derive without a vote.
 
     It consists of the first majority of `member_order` or, if that is empty, of all members in ID order.
     """
-    return View(FIRST_EPOCH, tuple(named[: len(named) // 2 + 1] or sorted(members)))
+    return View(FIRST_VIEW_NUMBER, tuple(member_order[: len(member_order) // 2 + 1] or sorted(members)))
 
 
 class ViewRegister:
@@ -84,17 +84,17 @@ class ViewRegister:
     def apply(self, body: bytes, count: int) -> list[View]:
         """Apply decided commands and return the resulting views in order. Stale and malformed ones are ignored."""
         try:
-            changes = _decode(array_of(body, count))
+            changes = _decode(wrap_in_array(body, count))
         except msgspec.DecodeError:  # No node proposes such a value, and all nodes would skip it alike.
             return []
         views: list[View] = []
         for change in changes:
-            if change is not None and change.epoch == self.view.epoch and is_sound(change.members):
-                self.view = View(self.view.epoch + 1, change.members, change.nonce)
+            if change is not None and change.view_number == self.view.number and is_valid_membership(change.members):
+                self.view = View(self.view.number + 1, change.members, change.nonce)
                 views.append(self.view)
         return views
 
 
-def is_sound(members: Sequence[NodeId]) -> bool:
+def is_valid_membership(members: Sequence[NodeId]) -> bool:
     """Return whether `members` is nonempty and has no duplicates."""
     return bool(members) and len(set(members)) == len(members)

@@ -23,121 +23,119 @@ if TYPE_CHECKING:
     from paxos_twisted.server.clients.client_stream import ClientStream
 
 
-class Frame(NamedTuple):
+class QueuedFrame(NamedTuple):
     """A request frame that awaits admission."""
 
     payload: bytes
-    time: float
+    received_at: float
     """The time at which the frame was read."""
-    price: int
+    cost: int
     """The estimated or exact cost of the frame's requests."""
 
 
-class Line:
+class FairQueue:
     """Per-connection FIFO queues, scheduled fairly across users.
 
     A connection with queued frames is read at most once more, which bounds its queue.
     """
 
     def __init__(self) -> None:
-        self.frames: dict[ClientStream, deque[Frame]] = {}
+        self.frames: dict[ClientStream, deque[QueuedFrame]] = {}
         """The queued frames of each connection, in arrival order."""
-        self._due: list[
-            tuple[float, int, ClientStream]
-        ] = []  # a heap: (when its next frame is due, number, connection)
-        self._now = 0.0
-        self._users: dict[object, int] = {}  # Number of queued connections per flow.
-        self._busy: list[float] = []  # Heap of finish times of flows that are active only in the model.
-        self._number = 0
-        self._served: ClientStream | None = None  # Last popped; not in the heap until `commit_pop`.
-        self._served_due = 0.0
+        self._heap: list[tuple[float, int, ClientStream]] = []  # (finish time, tiebreaker, connection)
+        self._virtual_time = 0.0
+        self._flow_sizes: dict[object, int] = {}  # Number of queued connections per flow.
+        self._draining_flows: list[float] = []  # Heap of finish times of flows that are active only in the model.
+        self._sequence = 0
+        self._current_stream: ClientStream | None = None  # Last popped; not in the heap until `commit_pop`.
+        self._current_finish_time = 0.0
 
-    def add(self, stream: "ClientStream", frame: Frame) -> None:
+    def add(self, stream: "ClientStream", frame: QueuedFrame) -> None:
         """Append a frame to a connection's queue."""
         frames = self.frames.get(stream)
         if frames is None:
             self.frames[stream] = deque((frame,))
-            stream.wait(True)
-            user = stream.user or stream
-            self._users[user] = self._users.get(user, 0) + 1
-            self._enter(stream, self._now, frame.price)
+            stream.set_queued(True)
+            flow = stream.user_id or stream
+            self._flow_sizes[flow] = self._flow_sizes.get(flow, 0) + 1
+            self._schedule(stream, self._virtual_time, frame.cost)
         else:
             frames.append(frame)
 
-    def put_back(self, stream: "ClientStream", frames: list[Frame]) -> None:
+    def requeue(self, stream: "ClientStream", frames: list[QueuedFrame]) -> None:
         """Replace a frame whose cost was underestimated with `frames`, at the front of its connection's queue."""
-        if self._served is stream and stream in self.frames:
+        if self._current_stream is stream and stream in self.frames:
             self.frames[stream].extendleft(reversed(frames))
         else:
             for frame in frames:
                 self.add(stream, frame)
 
     @property
-    def next_price(self) -> int:
+    def next_cost(self) -> int:
         """The cost of the next frame, or 0 if the queue is empty."""
-        self.settle()
-        while self._due and self._due[0][2] not in self.frames:
-            heappop(self._due)
-        return self.frames[self._due[0][2]][0].price if self._due else 0
+        self.commit_pop()
+        while self._heap and self._heap[0][2] not in self.frames:
+            heappop(self._heap)
+        return self.frames[self._heap[0][2]][0].cost if self._heap else 0
 
-    def let_pass(self, price_max: int) -> None:
+    def prioritize_cheap(self, cost_max: int) -> None:
         """Move connections whose next frame costs at most `cost_max` ahead of an expensive frame at the front."""
-        if self.next_price > price_max:
-            first, frames = self._due[0][0] - 1, self.frames
-            self._due = [
-                (first if frames[stream][0].price <= price_max else due, number, stream)
-                for due, number, stream in self._due
+        if self.next_cost > cost_max:
+            front_time, frames = self._heap[0][0] - 1, self.frames
+            self._heap = [
+                (front_time if frames[stream][0].cost <= cost_max else finish_time, sequence, stream)
+                for finish_time, sequence, stream in self._heap
                 if stream in frames
             ]
-            heapify(self._due)
+            heapify(self._heap)
 
-    def take(self) -> "tuple[ClientStream, Frame] | None":
+    def pop(self) -> "tuple[ClientStream, QueuedFrame] | None":
         """Remove and return the next frame with its connection, or None if the queue is empty."""
-        if not self.next_price:
+        if not self.next_cost:
             return None
-        self._served_due, _, stream = heappop(self._due)
-        self._served = stream
+        self._current_finish_time, _, stream = heappop(self._heap)
+        self._current_stream = stream
         frame = self.frames[stream].popleft()
-        self._now += frame.price / (len(self._users) + len(self._busy))
-        while self._busy and self._busy[0] <= self._now:
-            heappop(self._busy)
+        self._virtual_time += frame.cost / (len(self._flow_sizes) + len(self._draining_flows))
+        while self._draining_flows and self._draining_flows[0] <= self._virtual_time:
+            heappop(self._draining_flows)
         return stream, frame
 
-    def settle(self) -> None:
+    def commit_pop(self) -> None:
         """Reschedule the connection of the last popped frame, which can then no longer be requeued."""
-        served, self._served = self._served, None
-        if served is None or served not in self.frames:
+        stream, self._current_stream = self._current_stream, None
+        if stream is None or stream not in self.frames:
             return
-        if self.frames[served]:
-            self._enter(served, max(self._served_due, self._now), self.frames[served][0].price)
+        if self.frames[stream]:
+            self._schedule(stream, max(self._current_finish_time, self._virtual_time), self.frames[stream][0].cost)
         else:
-            del self.frames[served]
-            served.wait(False)
-            is_last = self._leave(served)
+            del self.frames[stream]
+            stream.set_queued(False)
+            is_last = self._leave_flow(stream)
             if self.frames:
                 if is_last:
-                    heappush(self._busy, self._served_due)
+                    heappush(self._draining_flows, self._current_finish_time)
             else:
-                self._busy.clear()  # The queue is idle, so reset the model.
+                self._draining_flows.clear()  # The queue is idle, so reset the model.
 
-    def forget(self, stream: "ClientStream") -> None:
+    def remove_stream(self, stream: "ClientStream") -> None:
         """Drop all frames of a closed connection."""
         if self.frames.pop(stream, None) is None:
             return
-        self._leave(stream)
-        if len(self._due) > 2 * len(self.frames) + 16:
-            self._due = [entry for entry in self._due if entry[2] in self.frames]
-            heapify(self._due)
+        self._leave_flow(stream)
+        if len(self._heap) > 2 * len(self.frames) + 16:
+            self._heap = [entry for entry in self._heap if entry[2] in self.frames]
+            heapify(self._heap)
 
-    def _enter(self, stream: "ClientStream", since: float, price: int) -> None:
-        self._number += 1
-        heappush(self._due, (since + price * self._users[stream.user or stream], self._number, stream))
+    def _schedule(self, stream: "ClientStream", start_time: float, cost: int) -> None:
+        self._sequence += 1
+        heappush(self._heap, (start_time + cost * self._flow_sizes[stream.user_id or stream], self._sequence, stream))
 
-    def _leave(self, stream: "ClientStream") -> bool:
+    def _leave_flow(self, stream: "ClientStream") -> bool:
         """Remove a connection from its flow, and return whether the flow is now empty."""
-        user = stream.user or stream
-        self._users[user] -= 1
-        if self._users[user]:
+        flow = stream.user_id or stream
+        self._flow_sizes[flow] -= 1
+        if self._flow_sizes[flow]:
             return False
-        del self._users[user]
+        del self._flow_sizes[flow]
         return True

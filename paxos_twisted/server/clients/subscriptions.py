@@ -13,27 +13,27 @@ from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import Any, Final, Protocol
 
-from paxos_twisted.common.limits import FEED_EVENTS_PER_FRAME_MAX, FEEDS_PER_CONNECTION_MAX
+from paxos_twisted.common.limits import EVENTS_PER_FRAME_MAX, SUBSCRIPTIONS_PER_CONNECTION_MAX
 from paxos_twisted.common.types import NO_NODE, NodeId
-from paxos_twisted.protocol.client import Events, Follow, Unfollow
-from paxos_twisted.protocol.command import Command, Refusal, Series
+from paxos_twisted.protocol.client import Events, Subscribe, Unsubscribe
+from paxos_twisted.protocol.command import Command, OpBatch, Rejection
 from paxos_twisted.statemachine.application import Application
 
-FRAMES_AT_ONCE: Final = 16
+FRAMES_PER_TURN_MAX: Final = 16
 """Approximate maximum number of distinct frames to encode per turn, so that other work is not starved."""
 
-FOLLOWERS_AT_ONCE: Final = 512
+SUBSCRIPTIONS_PER_TURN_MAX: Final = 512
 """Approximate maximum number of subscriptions to serve per turn. Serving this many takes a few milliseconds."""
 
 
-class FeedMetrics(Protocol):
+class SubscriptionMetrics(Protocol):
     """The metrics that the subscription manager updates."""
 
-    feed_followers: int
-    feed_events: int
+    subscriptions: int
+    subscription_events: int
 
 
-class Reader(Protocol):
+class Subscriber(Protocol):
     """A client connection that can receive events."""
 
     @property
@@ -42,7 +42,7 @@ class Reader(Protocol):
         ...
 
     @property
-    def room_bytes(self) -> int:
+    def buffer_space_bytes(self) -> int:
         """The number of event bytes that can still be sent in this turn. It may be negative."""
         ...
 
@@ -55,21 +55,21 @@ class Reader(Protocol):
         ...
 
 
-class Follower:
+class Subscription:
     """A subscriber's cursor into one topic."""
 
-    __slots__ = ("is_asked", "position", "reader", "topic")
+    __slots__ = ("needs_ack", "position", "subscriber", "topic")
 
-    def __init__(self, reader: Reader, topic: str, position: int) -> None:
-        self.reader = reader
+    def __init__(self, subscriber: Subscriber, topic: str, position: int) -> None:
+        self.subscriber = subscriber
         self.topic = topic
         self.position = position
         """Position of the next event to send. A negative initial value is relative to the end of the topic."""
-        self.is_asked = True
+        self.needs_ack = True
         """Whether a frame must be sent to acknowledge the subscription, even if there are no events."""
 
 
-class Feeds:
+class SubscriptionManager:
     """The subscriptions on one node.
 
     Args:
@@ -84,165 +84,168 @@ class Feeds:
         self,
         application: Application,
         encode: Callable[[Any], bytes],
-        soon: Callable[[], None],
+        schedule_flush: Callable[[], None],
         leader: Callable[[], NodeId],
-        metrics: FeedMetrics,
+        metrics: SubscriptionMetrics,
     ) -> None:
         self._application = application
         self._encode = encode
-        self._soon = soon
+        self._schedule_flush = schedule_flush
         self._leader = leader
         self._metrics = metrics
-        self._topics: dict[str, dict[Follower, None]] = {}
-        self.readers: dict[Reader, dict[str, Follower]] = {}
+        self._topics: dict[str, dict[Subscription, None]] = {}
+        self.subscribers: dict[Subscriber, dict[str, Subscription]] = {}
         """Each subscriber's subscriptions, by topic."""
-        self._grown: dict[str, None] = {}  # Topics with new events.
-        self._due: dict[Follower, None] = {}  # Subscriptions that may have events, in FIFO order.
-        self._blocked: dict[Follower, None] = {}  # Subscriptions that wait for their connection to drain.
+        self._dirty_topics: dict[str, None] = {}  # Topics with new events.
+        self._ready: dict[Subscription, None] = {}  # Subscriptions that may have events, in FIFO order.
+        self._blocked: dict[Subscription, None] = {}  # Subscriptions that wait for their connection to drain.
         self._has_leader = True
 
     # Called by connections
 
-    def take(self, reader: Reader, message: Follow | Unfollow) -> str | None:
+    def handle_request(self, subscriber: Subscriber, message: Subscribe | Unsubscribe) -> str | None:
         """Add, reposition or remove a subscription, and return an error message or None."""
-        follows = self.readers.setdefault(reader, {})
-        follower = follows.get(message.topic)
-        if isinstance(message, Unfollow):
-            if follower is not None:
-                self._drop(follower)
-        elif follower is not None:
-            follower.position, follower.is_asked = message.start, True
-            self._due[follower] = None
-        elif len(follows) >= FEEDS_PER_CONNECTION_MAX:
-            return f"a connection follows at most {FEEDS_PER_CONNECTION_MAX} topics"
+        subscriptions = self.subscribers.setdefault(subscriber, {})
+        subscription = subscriptions.get(message.topic)
+        if isinstance(message, Unsubscribe):
+            if subscription is not None:
+                self._drop(subscription)
+        elif subscription is not None:
+            subscription.position, subscription.needs_ack = message.start, True
+            self._ready[subscription] = None
+        elif len(subscriptions) >= SUBSCRIPTIONS_PER_CONNECTION_MAX:
+            return f"too many subscriptions on one connection (limit {SUBSCRIPTIONS_PER_CONNECTION_MAX})"
         else:
-            follower = Follower(reader, message.topic, message.start)
-            follows[message.topic] = follower
-            self._topics.setdefault(message.topic, {})[follower] = None
-            self._due[follower] = None
-            self._metrics.feed_followers += 1
-        self._soon()
+            subscription = Subscription(subscriber, message.topic, message.start)
+            subscriptions[message.topic] = subscription
+            self._topics.setdefault(message.topic, {})[subscription] = None
+            self._ready[subscription] = None
+            self._metrics.subscriptions += 1
+        self._schedule_flush()
         return None
 
-    def on_writable(self, reader: Reader) -> None:
+    def on_writable(self, subscriber: Subscriber) -> None:
         """Resume the blocked subscriptions of a connection that has drained."""
-        for follower in self.readers.get(reader, {}).values():
-            if follower in self._blocked:
-                del self._blocked[follower]
-                self._due[follower] = None
-                self._soon()
+        for subscription in self.subscribers.get(subscriber, {}).values():
+            if subscription in self._blocked:
+                del self._blocked[subscription]
+                self._ready[subscription] = None
+                self._schedule_flush()
 
-    def forget(self, reader: Reader) -> None:
+    def remove_subscriber(self, subscriber: Subscriber) -> None:
         """Remove all subscriptions of a closed connection."""
-        for follower in list(self.readers.get(reader, {}).values()):
-            self._drop(follower)
-        self.readers.pop(reader, None)
+        for subscription in list(self.subscribers.get(subscriber, {}).values()):
+            self._drop(subscription)
+        self.subscribers.pop(subscriber, None)
 
     # Called by the driver
 
     @property
-    def is_followed(self) -> bool:
+    def has_subscribers(self) -> bool:
         """Whether any subscription exists."""
         return bool(self._topics)
 
-    def on_applied(self, commands: Sequence[Command[Any] | Series[Any] | None], results: Sequence[Any]) -> None:
+    def on_applied(self, commands: Sequence[Command[Any] | OpBatch[Any] | None], results: Sequence[Any]) -> None:
         """Mark the topics affected by applied commands as dirty, or all topics if the application raises."""
-        feeds_of, topics, grown = self._application.feeds_of, self._topics, self._grown
+        affected_topics, topics, dirty_topics = self._application.affected_topics, self._topics, self._dirty_topics
         try:
             for command, result in zip(commands, results, strict=True):
-                if command is not None and type(command) is not Series and type(result) is not Refusal:
-                    for topic in feeds_of(command.op, result):
+                if command is not None and type(command) is not OpBatch and type(result) is not Rejection:
+                    for topic in affected_topics(command.op, result):
                         if topic in topics:
-                            grown[topic] = None
+                            dirty_topics[topic] = None
         except Exception:
             self.on_installed()
             raise
 
     def on_installed(self) -> None:
         """Mark all topics as dirty, as is necessary after a snapshot is installed."""
-        self._grown.update(dict.fromkeys(self._topics))
+        self._dirty_topics.update(dict.fromkeys(self._topics))
 
     def push(self) -> None:
         """Deliver pending events within the per-turn limits.
 
         An exception from the application is re-raised after the other subscriptions have been served.
         """
-        self._watch_leader()
-        for topic in self._grown:
-            self._due.update(self._topics.get(topic, {}))
-        self._grown.clear()
-        if not self._due:
+        self._check_leader()
+        for topic in self._dirty_topics:
+            self._ready.update(self._topics.get(topic, {}))
+        self._dirty_topics.clear()
+        if not self._ready:
             return
         # Subscriptions at the same position share a frame.
-        frames: dict[tuple[str, int], tuple[int, int, bytes]] = {}
-        trouble: Exception | None = None
-        served = 0
-        for first in list(islice(self._due, FOLLOWERS_AT_ONCE)):
+        frame_cache: dict[tuple[str, int], tuple[int, int, bytes]] = {}
+        last_error: Exception | None = None
+        served_count = 0
+        for next_ready in list(islice(self._ready, SUBSCRIPTIONS_PER_TURN_MAX)):
             # Serve them together to share one system call.
-            for follower in list(self.readers[first.reader].values()):
-                if follower not in self._due:
+            for subscription in list(self.subscribers[next_ready.subscriber].values()):
+                if subscription not in self._ready:
                     continue
-                if len(frames) >= FRAMES_AT_ONCE and (follower.topic, follower.position) not in frames:
+                if (
+                    len(frame_cache) >= FRAMES_PER_TURN_MAX
+                    and (subscription.topic, subscription.position) not in frame_cache
+                ):
                     continue
-                del self._due[follower]
-                served += 1
+                del self._ready[subscription]
+                served_count += 1
                 try:
-                    self._serve(follower, frames)
+                    self._serve(subscription, frame_cache)
                 except Exception as error:
-                    trouble = error
-            if served >= FOLLOWERS_AT_ONCE:
+                    last_error = error
+            if served_count >= SUBSCRIPTIONS_PER_TURN_MAX:
                 break
-        if self._due:
-            self._soon()
-        if trouble is not None:
-            raise trouble
+        if self._ready:
+            self._schedule_flush()
+        if last_error is not None:
+            raise last_error
 
     # Internal helpers
 
-    def _serve(self, follower: Follower, frames: dict[tuple[str, int], tuple[int, int, bytes]]) -> None:
+    def _serve(self, subscription: Subscription, frame_cache: dict[tuple[str, int], tuple[int, int, bytes]]) -> None:
         """Send events until the subscription is caught up or the connection's buffer is full."""
-        reader = follower.reader
+        subscriber = subscription.subscriber
         while True:
-            if reader.is_blocked:
-                self._blocked[follower] = None
+            if subscriber.is_blocked:
+                self._blocked[subscription] = None
                 return
-            if reader.room_bytes <= 0:
-                self._due[follower] = None
+            if subscriber.buffer_space_bytes <= 0:
+                self._ready[subscription] = None
                 return
-            key = follower.topic, follower.position
-            found = frames.get(key)
-            if found is None:
-                found = frames[key] = self._frame(*key)
-            first, count, frame = found
-            if not count and not follower.is_asked:
+            key = subscription.topic, subscription.position
+            cached = frame_cache.get(key)
+            if cached is None:
+                cached = frame_cache[key] = self._build_frame(*key)
+            first_position, count, frame = cached
+            if not count and not subscription.needs_ack:
                 return
-            reader.send_events(frame)
-            follower.position, follower.is_asked = first + count, False
-            self._metrics.feed_events += count
-            if count < FEED_EVENTS_PER_FRAME_MAX:
+            subscriber.send_events(frame)
+            subscription.position, subscription.needs_ack = first_position + count, False
+            self._metrics.subscription_events += count
+            if count < EVENTS_PER_FRAME_MAX:
                 return
 
-    def _frame(self, topic: str, position: int) -> tuple[int, int, bytes]:
-        first, events = self._application.read_feed(topic, position, FEED_EVENTS_PER_FRAME_MAX)
-        kept, _ = self._application.read_feed(topic, 0, 0)
-        return first, len(events), self._encode(Events(topic, first, kept, tuple(events)))
+    def _build_frame(self, topic: str, position: int) -> tuple[int, int, bytes]:
+        first_position, events = self._application.read_events(topic, position, EVENTS_PER_FRAME_MAX)
+        oldest_retained, _ = self._application.read_events(topic, 0, 0)
+        return first_position, len(events), self._encode(Events(topic, first_position, oldest_retained, tuple(events)))
 
-    def _drop(self, follower: Follower) -> None:
-        del self.readers[follower.reader][follower.topic]
-        followers = self._topics[follower.topic]
-        del followers[follower]
-        if not followers:
-            del self._topics[follower.topic]
-        self._due.pop(follower, None)
-        self._blocked.pop(follower, None)
-        self._metrics.feed_followers -= 1
+    def _drop(self, subscription: Subscription) -> None:
+        del self.subscribers[subscription.subscriber][subscription.topic]
+        subscriptions = self._topics[subscription.topic]
+        del subscriptions[subscription]
+        if not subscriptions:
+            del self._topics[subscription.topic]
+        self._ready.pop(subscription, None)
+        self._blocked.pop(subscription, None)
+        self._metrics.subscriptions -= 1
 
-    def _watch_leader(self) -> None:
+    def _check_leader(self) -> None:
         """Notify subscribers when the leader is lost. They send no requests, so they cannot detect a partition."""
         has_leader = self._leader() != NO_NODE
         if has_leader is not self._has_leader:
             self._has_leader = has_leader
             if not has_leader:
-                for reader, follows in self.readers.items():
-                    if follows:
-                        reader.on_no_leader()
+                for subscriber, subscriptions in self.subscribers.items():
+                    if subscriptions:
+                        subscriber.on_no_leader()

@@ -4,32 +4,32 @@ import heapq
 from collections.abc import Callable
 from typing import Generic, TypeVar
 
-from paxos_twisted.common.limits import FAULT_MESSAGES_HELD_MAX
+from paxos_twisted.common.limits import FAULT_DELAYED_MESSAGES_MAX
 from paxos_twisted.transport.interfaces import Clock, DelayedCall
 
 Item = TypeVar("Item")
 
 
-class HeldMessages(Generic[Item]):
+class DelayQueue(Generic[Item]):
     """Queue that passes each item to `release` when it is due. Items with equal due times keep their order."""
 
     def __init__(self, clock: Clock, release: Callable[[Item], None]) -> None:
         self._clock = clock
         self._release = release
         self._heap: list[tuple[int, int, Item]] = []
-        self._number = 0
+        self._sequence = 0
         self._timer: DelayedCall | None = None
 
     def now_ms(self) -> int:
         """Return the current time in milliseconds, on the clock that `schedule` uses."""
         return int(self._clock.seconds() * 1000)
 
-    def hold(self, due_ms: int, item: Item) -> bool:
+    def schedule(self, due_ms: int, item: Item) -> bool:
         """Schedule an item for `due_ms`, or drop it and return False if the queue is full."""
-        if len(self._heap) >= FAULT_MESSAGES_HELD_MAX:
+        if len(self._heap) >= FAULT_DELAYED_MESSAGES_MAX:
             return False
-        self._number += 1
-        entry = (due_ms, self._number, item)
+        self._sequence += 1
+        entry = (due_ms, self._sequence, item)
         heapq.heappush(self._heap, entry)
         if self._heap[0] is entry:
             self._set_timer()

@@ -15,26 +15,26 @@ import msgspec
 from twisted.logger import Logger
 
 from paxos_twisted.common.address import Address
-from paxos_twisted.common.limits import DIAL_TIMEOUT_S, LIMITS, PEER_SILENCE_S, REDIAL_MAX_S
+from paxos_twisted.common.limits import DIAL_TIMEOUT_S, LIMITS, PEER_TCP_USER_TIMEOUT_S, REDIAL_MAX_S
 from paxos_twisted.common.types import NO_NODE, NodeId
 from paxos_twisted.consensus.engine import LinkState
-from paxos_twisted.consensus.node_metadata import LISTENING
-from paxos_twisted.protocol.handshake import PeerHello, PeerWelcome, Rejected
-from paxos_twisted.server.connections import Connections
-from paxos_twisted.server.framing import FrameConnection, notice_silence
+from paxos_twisted.consensus.node_metadata import BOOTSTRAP_WAIT_REASON
+from paxos_twisted.protocol.handshake import HandshakeRejected, PeerHello, PeerWelcome
+from paxos_twisted.server.connections import ConnectionRegistry
+from paxos_twisted.server.framing import FrameConnection, set_dead_peer_timeout
 from paxos_twisted.server.handshake import LocalNode
-from paxos_twisted.server.peers.delay_queue import HeldMessages
+from paxos_twisted.server.peers.delay_queue import DelayQueue
 from paxos_twisted.server.peers.faults import FaultLayer
 from paxos_twisted.server.peers.link import PeerLink
-from paxos_twisted.transport.transport import Sockets
+from paxos_twisted.transport.transport import SocketFactory
 
-LISTEN_S: Final = DIAL_TIMEOUT_S + REDIAL_MAX_S
+BOOTSTRAP_WAIT_S: Final = DIAL_TIMEOUT_S + REDIAL_MAX_S
 """Time within which any existing member that expects this node will have dialed it."""
 
 _log = Logger()
 
 
-class PeerLinks:
+class PeerManager:
     """The connections to and from all peers. Implements the driver's `Network` interface.
 
     Args:
@@ -51,42 +51,50 @@ class PeerLinks:
     def __init__(
         self,
         *,
-        local: LocalNode,
+        local_node: LocalNode,
         addresses: Mapping[NodeId, Address],
         message_type: Any,
-        sockets: Sockets,
-        connections: Connections,
+        sockets: SocketFactory,
+        connections: ConnectionRegistry,
         receive: Callable[[NodeId, Any], None],
         on_link: Callable[[NodeId, LinkState], None],
         rng: random.Random,
     ) -> None:
-        self.local = local
+        self.local_node = local_node
         self.on_newer_epoch: Callable[[], None] = lambda: None
-        self._epoch_heard = local.epoch
-        self._stranger = NO_NODE, 0.0  # (node, expiry) for a non-member that dialed from a later epoch.
-        self._listened_s = connections.clock.seconds() + LISTEN_S
+        self._highest_epoch_seen = local_node.epoch
+        self._unknown_peer = NO_NODE, 0.0  # (node, expiry) for a non-member that dialed from a later epoch.
+        self._bootstrap_after_s = connections.clock.seconds() + BOOTSTRAP_WAIT_S
         self._is_stopped = False
-        self.kinds: tuple[type[Any], ...] = get_args(message_type) or (message_type,)
+        self.message_types: tuple[type[Any], ...] = get_args(message_type) or (message_type,)
         new_link = partial(
-            PeerLink, local=local, sockets=sockets, connections=connections, rng=rng, on_link=on_link, kinds=self.kinds
+            PeerLink,
+            local_node=local_node,
+            sockets=sockets,
+            connections=connections,
+            rng=rng,
+            on_link=on_link,
+            message_types=self.message_types,
         )
         self.links = {peer: new_link(peer=peer, address=address) for peer, address in sorted(addresses.items())}
         self.streams: dict[NodeId, PeerStream] = {}
         """The inbound connections, by peer."""
-        self.received: dict[NodeId, dict[type[Any], int]] = {peer: dict.fromkeys(self.kinds, 0) for peer in self.links}
+        self.received: dict[NodeId, dict[type[Any], int]] = {
+            peer: dict.fromkeys(self.message_types, 0) for peer in self.links
+        }
         self.faults: FaultLayer | None = None
         """The active fault layer, if any. Use `set_faults` to change it."""
-        self.on_send: list[Callable[[tuple[NodeId, ...], Any], None]] = []
+        self.send_hooks: list[Callable[[tuple[NodeId, ...], Any], None]] = []
         """Callbacks that receive (receivers, message) for each outgoing message. They must not raise."""
         self.receive = receive
         self.decode = msgspec.msgpack.Decoder(message_type).decode
-        self.have_sender = frozenset(kind for kind in self.kinds if "sender" in kind.__struct_fields__)
+        self.types_with_sender = frozenset(cls for cls in self.message_types if "sender" in cls.__struct_fields__)
         self.connections = connections
-        self._bytes_of_past_streams = dict.fromkeys(self.links, 0)
-        self._refusals: dict[NodeId, str] = {}
+        self._closed_stream_bytes = dict.fromkeys(self.links, 0)
+        self._inbound_rejections: dict[NodeId, str] = {}
         self._encode = msgspec.msgpack.Encoder().encode
-        self._injected = 0  # Messages dropped by previous fault layers.
-        self._held: HeldMessages[tuple[PeerLink, bytes, type[Any]]] = HeldMessages(
+        self._past_injected_drops = 0  # Messages dropped by previous fault layers.
+        self._delay_queue: DelayQueue[tuple[PeerLink, bytes, type[Any]]] = DelayQueue(
             connections.clock, lambda item: item[0].send(item[1], item[2])
         )
 
@@ -101,7 +109,7 @@ class PeerLinks:
         """Stop dialing and delivering messages, and close all connections after flushing pending writes."""
         self._is_stopped = True
         self.receive = lambda sender, message: None  # The receiver may be about to switch epochs.
-        self._held.clear()
+        self._delay_queue.clear()
         for link in self.links.values():
             link.stop()
         for stream in list(self.streams.values()):
@@ -110,29 +118,31 @@ class PeerLinks:
     def send(self, receivers: tuple[NodeId, ...], message: Any) -> None:
         """Encode a message once and queue it for each receiver. Delivery is best effort."""
         payload = self._encode(message)
-        kind = type(message)
-        for tell in self.on_send:
-            tell(receivers, message)
+        message_type = type(message)
+        for hook in self.send_hooks:
+            hook(receivers, message)
         # The limits should rule this out; a lost message is better than a crash.
         if len(payload) > LIMITS.frame_bytes:
-            _log.error("a {kind} of {size} bytes is not sent", kind=kind.__name__, size=len(payload))
+            _log.error(
+                "dropping oversized {kind} message ({size} bytes)", kind=message_type.__name__, size=len(payload)
+            )
             return
         if self.faults is not None:
             self._send_with_faults(self.faults, receivers, message, payload)
             return
         for node in receivers:
-            self.links[node].send(payload, kind)
+            self.links[node].send(payload, message_type)
 
     def set_faults(self, faults: FaultLayer | None) -> None:
         """Install or remove the fault layer, and immediately send the messages that the previous one delayed."""
         if self.faults is not None:
-            self._injected += self.faults.dropped
+            self._past_injected_drops += self.faults.dropped
         self.faults = faults
-        self._held.release_all()
+        self._delay_queue.release_all()
 
-    def dropped(self) -> dict[str, int]:
+    def drop_counts(self) -> dict[str, int]:
         """Return the number of dropped messages by reason."""
-        total = {"injected": self._injected + (self.faults.dropped if self.faults else 0)}
+        total = {"injected": self._past_injected_drops + (self.faults.dropped if self.faults else 0)}
         for link in self.links.values():
             for reason, count in link.dropped.items():
                 total[reason] = total.get(reason, 0) + count
@@ -140,78 +150,82 @@ class PeerLinks:
 
     def now_ms(self) -> int:
         """Return the current time on the clock that a `FaultLayer` must be created with."""
-        return self._held.now_ms()
+        return self._delay_queue.now_ms()
 
     def _send_with_faults(
         self, faults: FaultLayer, receivers: tuple[NodeId, ...], message: Any, payload: bytes
     ) -> None:
-        kind = type(message)
-        self._held.release_due()
-        now_ms = self._held.now_ms()
+        message_type = type(message)
+        self._delay_queue.release_due()
+        now_ms = self._delay_queue.now_ms()
         for node in receivers:
             link = self.links[node]
-            for delay_ms in faults.plan(self.local.node, node, message, now_ms):
+            for delay_ms in faults.plan(self.local_node.node, node, message, now_ms):
                 if not delay_ms:
-                    link.send(payload, kind)
-                elif not self._held.hold(now_ms + delay_ms, (link, payload, kind)):
+                    link.send(payload, message_type)
+                elif not self._delay_queue.schedule(now_ms + delay_ms, (link, payload, message_type)):
                     link.dropped["overflow"] += 1
 
     # Receiving
 
-    def welcome(self, connection: FrameConnection, hello: PeerHello) -> "PeerStream | None":
+    def accept_peer(self, connection: FrameConnection, hello: PeerHello) -> "PeerStream | None":
         """Complete a peer's handshake and return its stream, or reject the connection and return None."""
         node = hello.sender
-        rejected = self.local.check_peer(hello, connection.who)
+        rejection = self.local_node.check_peer(hello, connection.principal)
         if self._is_stopped:
             connection.abort()
             return None
-        if rejected is not None:
-            self._reject(connection, node, rejected)
-            if rejected.reason == "epoch":
-                self._hear_of(hello.epoch)
-                (known, until_s), now_s = self._stranger, self.connections.clock.seconds()
-                if node not in self.links and hello.epoch > self.local.epoch and (node == known or now_s >= until_s):
-                    self._stranger = node, now_s + 3 * REDIAL_MAX_S
+        if rejection is not None:
+            self._reject(connection, node, rejection)
+            if rejection.reason == "epoch":
+                self._observe_epoch(hello.epoch)
+                (tracked_node, expires_s), now_s = self._unknown_peer, self.connections.clock.seconds()
+                if (
+                    node not in self.links
+                    and hello.epoch > self.local_node.epoch
+                    and (node == tracked_node or now_s >= expires_s)
+                ):
+                    self._unknown_peer = node, now_s + 3 * REDIAL_MAX_S
             return None
-        self._refusals.pop(node, None)
-        old = self.streams.get(node)
-        if old is not None:
+        self._inbound_rejections.pop(node, None)
+        old_stream = self.streams.get(node)
+        if old_stream is not None:
             # The peer has abandoned its old connection, even if it still looks open here. Data left on it would arrive
             # after newer messages.
-            old.connection.abort()
-            old.on_lost()
+            old_stream.connection.abort()
+            old_stream.on_connection_lost()
         connection.reader.bytes_max = LIMITS.frame_bytes
-        notice_silence(connection, PEER_SILENCE_S)
-        connection.send(self._encode(PeerWelcome(self.local.format, self.local.node)))
+        set_dead_peer_timeout(connection, PEER_TCP_USER_TIMEOUT_S)
+        connection.send(self._encode(PeerWelcome(self.local_node.format_version, self.local_node.node)))
         stream = PeerStream(self, connection, node)
         self.streams[node] = stream
         # Replies travel on the outbound link, which may be backing off for up to a second after the peer's crash.
         # Redial now so that replies, such as those to pre-votes, are not dropped.
-        self.links[node].hurry()
+        self.links[node].redial_now()
         return stream
 
-    def _hear_of(self, epoch: int) -> None:
-        if epoch > self._epoch_heard:
-            self._epoch_heard = epoch
+    def _observe_epoch(self, epoch: int) -> None:
+        if epoch > self._highest_epoch_seen:
+            self._highest_epoch_seen = epoch
             self.on_newer_epoch()
 
-    def forget(self, stream: "PeerStream") -> None:
+    def remove_stream(self, stream: "PeerStream") -> None:
         """Unregister a closed inbound connection."""
         if self.streams.get(stream.node) is stream:
             del self.streams[stream.node]
-            self._bytes_of_past_streams[stream.node] += stream.connection.bytes_in
+            self._closed_stream_bytes[stream.node] += stream.connection.bytes_in
 
     def bytes_received(self, node: NodeId) -> int:
         """Return the total bytes received from a peer on inbound connections."""
         stream = self.streams.get(node)
-        return self._bytes_of_past_streams[node] + (stream.connection.bytes_in if stream else 0)
+        return self._closed_stream_bytes[node] + (stream.connection.bytes_in if stream else 0)
 
     @property
-    def is_in_other_epoch(self) -> bool:
+    def has_epoch_mismatch(self) -> bool:
         """Whether a peer rejected this node because their epochs or forced recovery IDs differ."""
-        return any(link.reason in ("epoch", "rescue") for link in self.links.values())
+        return any(link.rejection_code in ("epoch", "rescue") for link in self.links.values())
 
-    def rival(self, *, began_empty: bool) -> str:
+    def conflicting_cluster(self, *, bootstrapped_empty: bool) -> str:
         """Describe a running cluster that should serve clients instead of this one, or return an empty string.
 
         Args:
@@ -219,92 +233,97 @@ class PeerLinks:
                 of an older cluster that lost their disks.
         """
         for node, link in self.links.items():
-            if link.reason == "rescue":
-                return f"node {node} says: {link.rejection}"
-        if not began_empty or self.local.epoch:
+            if link.rejection_code == "rescue":
+                return f"rejected by node {node}: {link.rejection}"
+        if not bootstrapped_empty or self.local_node.epoch:
             return ""
-        if self.is_in_other_epoch or 2 * sum(link.is_up for link in self.links.values()) < len(self.links):
+        if self.has_epoch_mismatch or 2 * sum(link.is_up for link in self.links.values()) < len(self.links):
             return ""  # This node has only missed a membership change.
-        return self._word_on_stranger()
+        return self._describe_unknown_peer()
 
-    def obstacle(self) -> str:
+    def bootstrap_blocker(self) -> str:
         """Return the reason a new cluster cannot bootstrap yet, or an empty string.
 
         A stale configuration may omit members of an existing cluster, so the node first waits for them to dial.
         """
-        return self._word_on_stranger() or (LISTENING if self.connections.clock.seconds() < self._listened_s else "")
+        return self._describe_unknown_peer() or (
+            BOOTSTRAP_WAIT_REASON if self.connections.clock.seconds() < self._bootstrap_after_s else ""
+        )
 
-    def _word_on_stranger(self) -> str:
-        node, until_s = self._stranger
-        if self.connections.clock.seconds() >= until_s:
+    def _describe_unknown_peer(self) -> str:
+        node, expires_s = self._unknown_peer
+        if self.connections.clock.seconds() >= expires_s:
             return ""
         return (
-            f"node {node} has data of this cluster that this node lacks. If this node's disk is new, empty it, start "
-            "the node with the newest file, and type: paxosctl members set. If a majority of the disks is lost, type: "
-            f"paxosctl rescue {node}. To begin without that data, stop node {node}"
+            f"node {node} has cluster data that this node lacks. If this node's disk was replaced, empty "
+            "its data directory, start it with the current configuration and run `paxosctl member "
+            f"apply`. If a majority of the disks is lost, run `paxosctl force-new-cluster {node}`. To "
+            f"bootstrap without that data, stop node {node}"
         )
 
     def rejections(self) -> list[str]:
         """Return a description of each current handshake rejection, outbound ones first."""
-        out = [f"no link to node {node}: {link.rejection}" for node, link in self.links.items() if link.rejection]
-        return out + [f"node {node} is rejected: {text}" for node, text in sorted(self._refusals.items())]
+        outbound = [f"no link to node {node}: {link.rejection}" for node, link in self.links.items() if link.rejection]
+        return outbound + [
+            f"rejected node {node}: {detail}" for node, detail in sorted(self._inbound_rejections.items())
+        ]
 
-    def _reject(self, connection: FrameConnection, node: NodeId, rejected: Rejected) -> None:
-        connection.finish(self._encode(rejected))
+    def _reject(self, connection: FrameConnection, node: NodeId, rejection: HandshakeRejected) -> None:
+        connection.finish(self._encode(rejection))
         if node not in self.links:  # Track only members, to bound memory.
-            self.connections.count("peer", rejected.reason, f"{connection.address}: {rejected.text}")
+            self.connections.record_rejection("peer", rejection.reason, f"{connection.address}: {rejection.text}")
             return
-        key = ("peer", rejected.reason)
-        self.connections.rejected[key] = self.connections.rejected.get(key, 0) + 1
-        if self._refusals.get(node) != rejected.text:
-            self._refusals[node] = rejected.text
+        key = ("peer", rejection.reason)
+        self.connections.rejection_counts[key] = self.connections.rejection_counts.get(key, 0) + 1
+        if self._inbound_rejections.get(node) != rejection.text:
+            self._inbound_rejections[node] = rejection.text
             # Members enter an epoch at different times. The dialing node logs an error if the mismatch persists.
-            emit = _log.info if rejected.reason == "epoch" else _log.error
-            emit("rejected node {node} at {at}: {text}", node=node, at=connection.address, text=rejected.text)
+            emit = _log.info if rejection.reason == "epoch" else _log.error
+            emit("rejected node {node} at {at}: {text}", node=node, at=connection.address, text=rejection.text)
 
 
 class PeerStream:
     """Frame handler for an inbound peer connection."""
 
-    def __init__(self, links: PeerLinks, connection: FrameConnection, node: NodeId) -> None:
+    def __init__(self, manager: PeerManager, connection: FrameConnection, node: NodeId) -> None:
         self.connection = connection
         self.node = node
-        self._links = links
+        self._manager = manager
 
-    def on_made(self) -> None:
+    def on_connection_made(self) -> None:
         """Do nothing, because this handler is installed on an established connection."""
 
     def on_frames(self, frames: Iterator[bytes]) -> None:
         """Decode, validate and deliver messages."""
-        links, node = self._links, self.node
-        decode, receive, have_sender = links.decode, links.receive, links.have_sender
-        received = links.received[node]
+        manager, node = self._manager, self.node
+        decode, receive, types_with_sender = manager.decode, manager.receive, manager.types_with_sender
+        received = manager.received[node]
         for payload in frames:
             try:
                 message = decode(payload)
             except Exception as error:  # Any decoding error is a protocol error.
-                self._fail(f"node {node} sent a frame that is no message: {error}")
+                self._fail(f"node {node} sent an invalid message: {error}")
                 return
-            kind = type(message)
-            if kind in have_sender and message.sender != node:
-                self._fail(f"node {node} sent a {kind.__name__} in the name of node {message.sender}")
+            message_type = type(message)
+            if message_type in types_with_sender and message.sender != node:
+                self._fail(f"node {node} sent a {message_type.__name__} that claims to be from node {message.sender}")
                 return
-            received[kind] += 1
-            if links.faults is not None and links.faults.cuts(node, links.local.node, message):
+            received[message_type] += 1
+            if manager.faults is not None and manager.faults.drops_inbound(node, manager.local_node.node, message):
                 continue
             receive(node, message)
 
-    def on_bad_stream(self, text: str) -> None:
+    def on_framing_error(self, detail: str) -> None:
         """Close the connection after malformed input."""
-        self._fail(f"node {self.node} sent {text}")
+        self._fail(f"framing error from node {self.node}: {detail}")
 
     def on_blocked(self, is_blocked: bool) -> None:
         """Ignore backpressure, because only the handshake reply is sent on this connection."""
 
-    def on_lost(self) -> None:
+    def on_connection_lost(self) -> None:
         """Unregister the stream. Peer failures are reported by the outbound link."""
-        self._links.forget(self)
+        self._manager.remove_stream(self)
 
-    def _fail(self, text: str) -> None:
-        self._links.connections.count("peer", "frame", text)
+    def _fail(self, detail: str) -> None:
+        self._manager.connections.record_rejection("peer", "frame", detail)
         self.connection.abort()

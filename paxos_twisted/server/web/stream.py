@@ -8,18 +8,18 @@ from twisted.web.server import Request
 
 from paxos_twisted.transport.interfaces import Clock, DelayedCall
 
-PATIENCE_S: Final = 30.0
+STALL_TIMEOUT_S: Final = 30.0
 """Time after which a client that has stopped reading is disconnected."""
 
 
-class Stream:
+class StreamingBody:
     """An `IPushProducer` that writes one chunk per reactor turn."""
 
-    def __init__(self, clock: Clock, pieces: Iterator[bytes]) -> None:
+    def __init__(self, clock: Clock, chunks: Iterator[bytes]) -> None:
         self._clock = clock
-        self._pieces = pieces
+        self._chunks = chunks
         self._request: Request
-        self._next: DelayedCall | None = None
+        self._timer: DelayedCall | None = None
 
     def start(self, request: Request) -> None:
         """Start writing to a request whose status and headers are already set."""
@@ -29,41 +29,41 @@ class Stream:
 
     def resumeProducing(self) -> None:
         """Schedule the next chunk."""
-        self._call(0.0, self._write)
+        self._schedule(0.0, self._write)
 
     def pauseProducing(self) -> None:
         """Stop writing and start the stall timeout."""
-        self._call(PATIENCE_S, self._give_up)
+        self._schedule(STALL_TIMEOUT_S, self._disconnect)
 
     def stopProducing(self) -> None:
         """Discard the remaining chunks after the client disconnects."""
         self._cancel()
-        self._pieces = iter(())
+        self._chunks = iter(())
 
     def _write(self) -> None:
-        self._next = None
+        self._timer = None
         try:
-            piece = next(self._pieces, None)
+            chunk = next(self._chunks, None)
         except Exception:
-            self._give_up()  # The client detects the truncated response.
+            self._disconnect()  # The client detects the truncated response.
             raise
-        if piece is None:
+        if chunk is None:
             self._request.unregisterProducer()
             self._request.finish()
             return
-        self._request.write(piece)
-        if self._next is None:
+        self._request.write(chunk)
+        if self._timer is None:
             self.resumeProducing()
 
-    def _give_up(self) -> None:
-        self._next = None
+    def _disconnect(self) -> None:
+        self._timer = None
         self._request.loseConnection()
 
-    def _call(self, seconds: float, what: Callable[[], None]) -> None:
+    def _schedule(self, seconds: float, callback: Callable[[], None]) -> None:
         self._cancel()
-        self._next = self._clock.callLater(seconds, what)
+        self._timer = self._clock.callLater(seconds, callback)
 
     def _cancel(self) -> None:
-        if self._next is not None:
-            self._next.cancel()
-            self._next = None
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None

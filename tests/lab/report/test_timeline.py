@@ -4,14 +4,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos_twisted_lab.report.timeline import Timeline, bars, first_answer_ms, make_timeline
+from paxos_twisted_lab.report.timeline import Timeline, find_first_reply_ms, make_timeline, render_bars
 
 MS = 1_000_000
 
 
 def test_answers_are_counted_around_the_event() -> None:
-    answers = [*range(0, 100 * MS, MS), *range(150 * MS, 250 * MS, MS)]
-    timeline = make_timeline(answers, 100 * MS, 50.0, width=30)
+    replies = [*range(0, 100 * MS, MS), *range(150 * MS, 250 * MS, MS)]
+    timeline = make_timeline(replies, 100 * MS, 50.0, width=30)
     assert timeline == Timeline(10, (10,) * 10 + (0,) * 5 + (10,) * 10 + (0,) * 5, 10, (10, 15))
 
 
@@ -32,39 +32,39 @@ def test_columns_are_so_wide_that_bars_are_not_ragged() -> None:
 def test_the_gap_is_the_silence_that_the_event_caused(
     late: list[int], first_ms: float | None, gap: tuple[int, int]
 ) -> None:
-    answers = [*range(0, 100 * MS, MS), *(ms * MS for ms in late)]
+    replies = [*range(0, 100 * MS, MS), *(ms * MS for ms in late)]
     if first_ms is not None:
-        answers += range(int((100 + first_ms) * MS), 200 * MS, MS)
-    timeline = make_timeline(answers, 100 * MS, first_ms, width=30)
+        replies += range(int((100 + first_ms) * MS), 200 * MS, MS)
+    timeline = make_timeline(replies, 100 * MS, first_ms, width=30)
     assert timeline.gap == gap
 
 
 def test_bars_show_every_answer_and_nothing_else() -> None:
-    assert bars((0, 1, 2, 4), 1) == [" ▂▄█"]
-    assert bars((0, 1, 8), 2) == ["  █", " ▂█"]
-    assert bars((0, 0), 1) == ["  "]
+    assert render_bars((0, 1, 2, 4), 1) == [" ▂▄█"]
+    assert render_bars((0, 1, 8), 2) == ["  █", " ▂█"]
+    assert render_bars((0, 0), 1) == ["  "]
 
 
 @given(st.lists(st.integers(0, 10_000), max_size=80), st.integers(1, 5))
 def test_a_column_is_empty_only_when_nothing_was_answered(counts: list[int], rows: int) -> None:
-    drawn = bars(counts, rows)
+    drawn = render_bars(counts, rows)
     assert len(drawn) == rows
     for column, count in enumerate(counts):
         assert (drawn[-1][column] == " ") == (count == 0)
 
 
 @given(st.lists(st.integers(0, 10**12), max_size=50), st.integers(0, 10**12), st.none() | st.floats(0, 10**6))
-def test_a_timeline_fits_its_width_whatever_happened(answers: list[int], event: int, first_ms: float | None) -> None:
-    timeline = make_timeline(sorted(answers), event, first_ms)
+def test_a_timeline_fits_its_width_whatever_happened(replies: list[int], event: int, first_ms: float | None) -> None:
+    timeline = make_timeline(sorted(replies), event, first_ms)
     start, stop = timeline.gap
     assert len(timeline.counts) == 72
-    assert sum(timeline.counts) <= len(answers)
+    assert sum(timeline.counts) <= len(replies)
     assert timeline.event <= start <= stop <= 72
     assert not any(timeline.counts[start:stop])
 
 
 @pytest.mark.parametrize(
-    ("answers", "expected"),
+    ("replies", "expected"),
     [
         pytest.param([90, 150], 50.0, id="the next answer"),
         pytest.param([101, 120, 150, 151], 50.0, id="answers of the old leader do not count"),
@@ -73,5 +73,5 @@ def test_a_timeline_fits_its_width_whatever_happened(answers: list[int], event: 
         pytest.param([], None, id="no answer at all"),
     ],
 )
-def test_the_first_answer_is_the_new_leaders(answers: list[int], expected: float | None) -> None:
-    assert first_answer_ms([ms * MS for ms in answers], 100 * MS, 145 * MS) == expected
+def test_the_first_answer_is_the_new_leaders(replies: list[int], expected: float | None) -> None:
+    assert find_first_reply_ms([ms * MS for ms in replies], 100 * MS, 145 * MS) == expected
