@@ -68,7 +68,6 @@ def measure_clock_offset(api: AdminClient, wall_offset_ns: int, samples: int = C
 
 def collect_events(apis: Mapping[NodeId, AdminClient]) -> CollectedEvents:
     """Fetch the events of all nodes. Unreachable nodes are listed in `errors`."""
-
     wall_offset_ns = to_wall_time_ns(0)
 
     def fetch_events(api: AdminClient) -> NodeEvents:

@@ -234,10 +234,8 @@ class Archiver:
                     )
                 ):
                     fail(
-                        (
-                            f"{self._directory} is the archive of another cluster (a restore creates a new cluster); "
-                            "use a new directory"
-                        )
+                        f"{self._directory} is the archive of another cluster (a restore creates a new cluster); "
+                        "use a new directory"
                     )
 
     @staticmethod

@@ -234,10 +234,8 @@ def _summarize_data_loss(config: Config, node_id: NodeId, surviving: SurvivingSt
     if state.reconfiguration is not None:
         next_members = ", ".join(map(str, sorted(member.node for member in state.reconfiguration.members)))
         summary.append(
-            (
-                f"Its last command changes the membership to nodes {next_members}. If one of them has data, recover from "
-                "that node instead."
-            )
+            f"Its last command changes the membership to nodes {next_members}. If one of them has data, recover from "
+            "that node instead."
         )
     if surviving.metadata.fence_reason:
         summary.append(f"Its data directory is stale: {surviving.metadata.fence_reason}.")

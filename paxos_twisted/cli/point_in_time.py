@@ -123,10 +123,8 @@ def _usable_logs(directory: Path) -> list[tuple[Path, ArchivedSegment]]:
 def _check_files(directory: Path) -> None:
     if problems := "; ".join(find_problems(directory)):
         fail(
-            (
-                f"{problems}. Replace the file with a good copy, or move away the files with that timestamp. A "
-                ".backup file can be restored by itself"
-            )
+            f"{problems}. Replace the file with a good copy, or move away the files with that timestamp. A "
+            ".backup file can be restored by itself"
         )
 
 

@@ -127,6 +127,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     """Whether connections are encrypted and authenticated."""
     http_anonymous_read: bool = False
     """Whether read-only HTTP endpoints are accessible without authentication."""
+    bench_metrics_port: int | None = None
+    """The port on which benchmark clients export metrics. Nodes ignore it."""
     warnings: tuple[str, ...] = ()
     """Messages about settings that are valid but probably unintended."""
 
@@ -342,6 +344,7 @@ def _build_config(file: ClusterFile, path: Path, name: str, report: ValidationRe
         nodes=nodes,
         tls_enabled=file.security == "tls",
         http_anonymous_read=file.http_anonymous_read,
+        bench_metrics_port=file.bench_metrics_port,
         warnings=tuple(report.warnings),
     )
 

@@ -500,7 +500,6 @@ def test_detached_cluster_runs_until_down(tmp_path: Path) -> None:
 
 def test_reused_pid_is_not_killed(tmp_path: Path) -> None:
     """Record this process's PID with an earlier start time, as if the PID had been reused."""
-
     with LocalCluster.create(tmp_path / "c") as cluster:
         current_process = identify(os.getpid())
         assert current_process is not None

@@ -146,7 +146,8 @@ def record_counterexample(run: Callable[..., Any], mutant: Mutant) -> Counterexa
 
 def pack_counterexample(counterexample: Counterexample) -> dict[str, Any]:
     """A film of the lines, as the page reads it: of the messages that they tell, and of the slot that goes wrong. Quiet
-    time is cut."""
+    time is cut.
+    """
     recorder = counterexample.recorder
     recording = copy(recorder.get_recording())
     if counterexample.error.startswith("LIN"):
@@ -228,7 +229,8 @@ def pack_counterexample(counterexample: Counterexample) -> dict[str, Any]:
 
 def _ignoring(lines: Sequence[TraceLine], voters: Mapping[int, int], rnd: int) -> int | None:
     """The leader of a round, if it has voted before it asked for promises, and no crash has made it forget that.
-    `voters`: when each has voted."""
+    `voters`: when each has voted.
+    """
     for line in lines:
         if line.kind == "Prepare" and f"round {rnd}." in line.text:
             has_fault = any(one.node == line.node and one.kind == FAULT and not CUT.match(one.text) for one in lines)

@@ -59,7 +59,8 @@ def format_nodes(nodes: Iterable[int]) -> str:
 
 def narrowed(text: str, proposals: Sequence[tuple[int, int, str]]) -> str:
     """A sentence about a run of slots names its first command. If one of them goes wrong, it is told of that one alone.
-    `proposals`: (slot, round, value) of the slots that go wrong."""
+    `proposals`: (slot, round, value) of the slots that go wrong.
+    """
     found = re.search(r"^(Vote for .* in |I have voted in )slots (\d+) to (\d+), round (\d+)", text)
     if not found:
         return text

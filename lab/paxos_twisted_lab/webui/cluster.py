@@ -71,10 +71,7 @@ def open_cluster(directory: Path) -> LocalCluster:
         raise ValueError(str(error)) from error
     if cluster.config.tls_enabled and not cluster.config.http_anonymous_read:
         raise ValueError(
-            (
-                f"This view requires `http_anonymous_read: true` in {cluster.config_path}. Alternatively, run: "
-                "paxosctl ui"
-            )
+            f"This view requires `http_anonymous_read: true` in {cluster.config_path}. Alternatively, run: paxosctl ui"
         )
     return cluster
 

@@ -427,10 +427,8 @@ def _build_notes(context: OutageContext, fault_ns: int | None) -> list[str]:
         injection_ms = (context.fault.done_ns - context.fault.start_ns) / NS_PER_MS
         if injection_ms > TOLERANCE_MS:
             notes.append(
-                (
-                    f"injecting the fault took {injection_ms:.0f} ms; it is assumed to have taken effect when replies "
-                    "stopped"
-                )
+                f"injecting the fault took {injection_ms:.0f} ms; it is assumed to have taken effect when replies "
+                "stopped"
             )
     if context.uncertainty_ns > TOLERANCE_MS * NS_PER_MS:
         notes.append(f"node clocks have an uncertainty of {context.uncertainty_ns / NS_PER_MS:.1f} ms")

@@ -323,10 +323,8 @@ def sutra(harness: Harness) -> None:
             isinstance(by_node[node].handle_accept(second), AcceptReply), f"replica {node} accepts the commands"
         )
     harness.add_note(
-        (
-            "3. Replica 3 recovers in ballot 1003 and learns the deposit from replica 5. Replicas 3, 4 and 5 "
-            "accept it, so it is decided."
-        )
+        "3. Replica 3 recovers in ballot 1003 and learns the deposit from replica 5. Replicas 3, 4 and 5 "
+        "accept it, so it is decided."
     )
     for node in (node1, node2):
         by_node[node].handle_prepare(Prepare(node1, 0, 0, 2001))
