@@ -1,6 +1,6 @@
 ---
 # Restart the nodes one at a time, leader last, without downtime. The playbook fails if the leader changes more than once or,
-# with cluster_load, if any client request fails.
+# with cluster_test_load_enabled, if any client request fails.
 #
 #   ansible-playbook rolling_restart.yml
 

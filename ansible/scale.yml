@@ -1,6 +1,6 @@
 ---
 # Change the membership to match the inventory, without downtime. New nodes copy the state as learners and then become
-# voters. Nodes that are no longer in the paxosnodes group are removed and stopped, but keep their data. With cluster_load,
+# voters. Nodes that are no longer in the paxosnodes group are removed and stopped, but keep their data. With cluster_test_load_enabled,
 # the playbook fails if any client request fails. This playbook is idempotent.
 #
 #   ansible-playbook scale.yml

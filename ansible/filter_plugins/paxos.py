@@ -27,7 +27,7 @@ SHARED_KEYS = (
 )
 """Keys of cluster.yml that must be equal on all nodes at all times (docs/configuration.md)."""
 
-IMMUTABLE_KEYS = ("cluster", "engine", "application", "primary_backup", "session_expiry", "state_mib")
+IMMUTABLE_KEYS = ("cluster", "engine", "application", "primary_backup", "session_ttl_slots", "state_quota_mib")
 """Keys that cannot change once nodes have data, because a node rejects data written with other values."""
 
 ADDRESS_KEYS = ("address", "http")
@@ -338,7 +338,7 @@ def _address_problems(hosts: Mapping[str, Mapping[str, Any]]) -> list[str]:
 def _variable_problems(hosts: Mapping[str, Mapping[str, Any]], roles: Path) -> list[str]:
     """Check variables against the argument specs. Ansible ignores misspelled names and reports bad values late."""
     options: dict[str, Mapping[str, Any]] = {}
-    prefixes = []
+    prefixes = ["upgrade_for_good"]  # Reject the former name of upgrade_finalize.
     for specification in sorted(roles.glob("*/meta/argument_specs.yml")):
         prefixes.append(specification.parent.parent.name + "_")
         for entry in yaml.safe_load(specification.read_text())["argument_specs"].values():
