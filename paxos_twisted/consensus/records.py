@@ -19,7 +19,7 @@ class RecordHeader(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class PromiseRecord(msgspec.Struct, array_like=True, tag=1, frozen=True, gc=False):
-    """The acceptor's promise for round `rnd`. [Paxos Made Simple, 2.2, phase 1b]"""
+    """The acceptor's promise for round `rnd` [Paxos Made Simple, 2.2, phase 1b]."""
 
     rnd: Round
 
@@ -30,7 +30,7 @@ class PromiseRecord(msgspec.Struct, array_like=True, tag=1, frozen=True, gc=Fals
 
 
 class VoteRecord(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False):
-    """The acceptor's promise for `rnd` and its vote for `count` slots. [Paxos Made Simple, 2.2, phase 2b]"""
+    """The acceptor's promise for `rnd` and its vote for `count` slots [Paxos Made Simple, 2.2, phase 2b]."""
 
     rnd: Round
     slot: Slot

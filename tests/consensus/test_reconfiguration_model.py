@@ -1,4 +1,4 @@
-"""Exhaustive model checks of two small models of reconfiguration. [rules 32-38]
+"""Exhaustive model checks of two small models of reconfiguration [rules 32-38].
 
 In both models, messages can be delayed, duplicated or lost.
 """
@@ -65,7 +65,7 @@ def node_transitions(
     """Yield each possible next state of a node's disk, with the votes that the node sends."""
     disk = state.disks[int(node)]
     if disk == ERASED:
-        if mutant == "id-is-enough":
+        if mutant == "storage-id-unchecked":
             yield Disk(), set()
         return
     for epoch in {disk.epoch, 0} if mutant == "epochs-mixed" else {disk.epoch}:
@@ -78,12 +78,14 @@ def node_transitions(
         if voters > len(MEMBERS[disk.epoch]) // 2:
             if value == "S":
                 yield Disk(1, disk.applied + value), set()
-            if value != "S" or mutant == "behind-a-seal":
+            if value != "S" or mutant == "apply-after-reconfiguration":
                 yield disk._replace(applied=disk.applied + value), set()
     if node in MEMBERS[1] and not disk.epoch:  # Fetch the state from a peer.
         yield from ((Disk(1, other.applied), set()) for other in state.disks if other.epoch == 1)
     joined = [str(other) for other, other_disk in enumerate(state.disks) if other_disk.epoch == 1]
-    if node not in MEMBERS[1] and (has_quorum_joined(MEMBERS[1], joined) or (mutant == "leaves-at-once" and joined)):
+    if node not in MEMBERS[1] and (
+        has_quorum_joined(MEMBERS[1], joined) or (mutant == "removed-node-erased-early" and joined)
+    ):
         yield ERASED, set()
 
 
@@ -110,11 +112,11 @@ def test_reconfiguration_is_safe_in_every_state() -> None:
 @pytest.mark.parametrize(
     ("mutant", "violation"),
     [
-        ("behind-a-seal", "agreement"),
+        ("apply-after-reconfiguration", "agreement"),
         ("epochs-mixed", "agreement"),
         ("learner-votes", "agreement"),
-        ("id-is-enough", "agreement"),
-        ("leaves-at-once", "durability"),
+        ("storage-id-unchecked", "agreement"),
+        ("removed-node-erased-early", "durability"),
     ],
 )
 def test_each_reconfiguration_rule_is_necessary(mutant: str, violation: str) -> None:
@@ -155,7 +157,7 @@ def paxos_transitions(state: SlotState, node_id: int, mutant: str) -> Iterator[t
         return ((node._replace(role=""), state._replace(accepts=state.accepts | {(rnd, value)})) for value in values)
 
     yield (
-        node._replace(role="designated" if mutant == "first-round-again" and node_id == INITIAL_LEADER else ""),
+        node._replace(role="designated" if mutant == "first-round-reused" and node_id == INITIAL_LEADER else ""),
         state,
     )  # Restart.
     if node.role == "designated" and node.rnd == NO_ROUND:
@@ -200,6 +202,6 @@ def test_initial_leader_can_safely_skip_phase1() -> None:
     assert any(len(decided_votes(state)) == 1 + len(CAMPAIGNS) for state in seen)
 
 
-@pytest.mark.parametrize("mutant", ["first-round-again", "two-initial-leaders", "first-round-not-lowest"])
+@pytest.mark.parametrize("mutant", ["first-round-reused", "two-initial-leaders", "first-round-not-lowest"])
 def test_each_initial_leader_condition_is_necessary(mutant: str) -> None:
     assert search_first_leader(mutant)[0] == "agreement"

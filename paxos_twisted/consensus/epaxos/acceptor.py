@@ -31,7 +31,7 @@ from paxos_twisted.consensus.epaxos.messages import (
 from paxos_twisted.protocol.command import NOOP
 
 Decided = Commit
-"""The reply to any request about an instance that is already committed. [rule 64]"""
+"""The reply to any request about an instance that is already committed [rule 64]."""
 
 
 class Acceptor:
@@ -84,7 +84,7 @@ class Acceptor:
     # Phase 1
 
     def start(self, replica: int, slot: int, body: bytes, count: int, access: AccessSet) -> Instance:
-        """Pre-accept a new local instance, in the same step that queues its PreAccept. [rules 62, 67]"""
+        """Pre-accept a new local instance, in the same step that queues its PreAccept [rules 62, 67]."""
         instance = self.instances.get_or_create(replica, slot, self.now_ms)
         assert instance.status == NONE
         assert instance.bal == 0
@@ -234,7 +234,7 @@ class Acceptor:
     # Commits
 
     def handle_commit(self, message: Commit) -> Instance | None:
-        """Learn a commit, regardless of its ballot. [rule 65]
+        """Learn a commit, regardless of its ballot [rule 65].
 
         Returns:
             The instance if it is newly committed, or None if it was already committed or its commands are unknown.

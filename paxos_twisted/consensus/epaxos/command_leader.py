@@ -37,7 +37,7 @@ class CommandLeader:
         self.proposals: dict[Slot, Proposal] = {}
         """Active proposals by slot."""
         # Slots are never reused, even across restarts. Each lost record may have used one. [rule 59]
-        self.next_position: Slot = replica.instances.logs[replica.replica_index].highest + 1 + lost_records
+        self.next_slot: Slot = replica.instances.logs[replica.replica_index].highest + 1 + lost_records
         self.in_flight: dict[Slot, tuple[int, bytes, AccessSet]] = {}
         """The `(count, body, access)` of each unexecuted instance started in this incarnation."""
         self._in_flight_commands = 0
@@ -49,7 +49,7 @@ class CommandLeader:
 
     def advance_past(self, slot: Slot) -> None:
         """Ensure that new instances use slots after `slot`, which a peer has already seen."""
-        self.next_position = max(self.next_position, slot + 1)
+        self.next_slot = max(self.next_slot, slot + 1)
 
     def propose_queued(self) -> None:
         """Start instances for as many queued commands as the limits allow."""
@@ -61,8 +61,8 @@ class CommandLeader:
     def _start_instance(self, batch: Batch, access: AccessSet) -> None:
         # Peers may know of slots that this replica started before a crash and has no record of. [rule 59]
         replica = self.replica
-        slot = max(self.next_position, replica.instances.logs[self.replica_index].highest + 1)
-        self.next_position = slot + 1
+        slot = max(self.next_slot, replica.instances.logs[self.replica_index].highest + 1)
+        self.next_slot = slot + 1
         instance = self.acceptor.start(self.replica_index, slot, batch.body, batch.count, access)
         self.queue.on_started(batch, access)
         self.in_flight[slot] = (batch.count, batch.body, access)
@@ -146,7 +146,7 @@ class CommandLeader:
         self.outbox.send(pre_acceptors, without_body)
 
     def _start_slow_path(self, proposal: Proposal) -> None:
-        """Send an Accept with the union of the reported dependencies. [rule 64]"""
+        """Send an Accept with the union of the reported dependencies [rule 64]."""
         replica, instance = self.replica, proposal.instance
         deps, seq = proposal.merge_attributes()
         recipients = self.quorum_selector.select_slow_quorum(replica.now_ms)
@@ -174,7 +174,7 @@ class CommandLeader:
     # Timeouts
 
     def check_timeouts(self) -> None:
-        """Retransmit timed-out requests to all peers, because a selected peer may be down. [rule 68]"""
+        """Retransmit timed-out requests to all peers, because a selected peer may be down [rule 68]."""
         now_ms = self.replica.now_ms
         for proposal in [
             pending
@@ -213,10 +213,10 @@ class CommandLeader:
     # Completion
 
     def repropose(self, instance: Instance) -> None:
-        """Requeue the commands of a local instance that was recovered as a no-op. [rule 71]"""
+        """Requeue the commands of a local instance that was recovered as a no-op [rule 71]."""
         was_in_flight = self.release(instance.slot)
         if instance.body and instance.body[:2] != BARRIER_PREFIX and was_in_flight:
-            self.replica.counters["proposed_again"] += 1
+            self.replica.counters["reproposals"] += 1
             self.queue.add_first(Batch(instance.body, instance.count))
             self.propose_queued()
 
@@ -238,6 +238,6 @@ class CommandLeader:
 
     def check_invariants(self) -> None:
         """Assert that the slot counter, proposals and command count are consistent."""
-        assert self.next_position > max(self.proposals, default=-1)
+        assert self.next_slot > max(self.proposals, default=-1)
         assert all(proposal.instance.status < COMMITTED for proposal in self.proposals.values())
         assert self._in_flight_commands == sum(count for count, _, _ in self.in_flight.values())

@@ -1,4 +1,4 @@
-"""The instance space: one log of instances for each replica. [EP 4.1; rule 57]"""
+"""The instance space: one log of instances for each replica [EP 4.1; rule 57]."""
 
 from collections.abc import Iterator
 from typing import Final
@@ -47,7 +47,7 @@ class Instance:
         self.bal = 0
         """The highest ballot joined. It never decreases and must not be used to compare votes."""
         self.vbal = 0
-        """The ballot in which `(body, deps, seq)` was accepted. [Sutra 2020; rule 79]"""
+        """The ballot in which `(body, deps, seq)` was accepted [Sutra 2020; rule 79]."""
         self.body = NO_BODY
         """The proposed commands, even if a no-op has replaced them. Empty if they are unknown."""
         self.count = 0
@@ -221,5 +221,5 @@ class InstanceSpace:
 
 
 def covers(deps: Deps, replica: int, slot: Slot) -> bool:
-    """Return whether `deps` includes the instance. Each entry includes all lower slots. [rule 61]"""
+    """Return whether `deps` includes the instance. Each entry includes all lower slots [rule 61]."""
     return slot <= deps[replica]

@@ -1,4 +1,4 @@
-"""Access sets and the interference relation between instances. [EP 4.1; rule 60]
+"""Access sets and the interference relation between instances [EP 4.1; rule 60].
 
 Interference is symmetric and conservative. Two commands interfere if they share a key that either one writes, if they
 come from the same client, or if either is a barrier. A batch accesses the union of its commands' keys.
@@ -58,7 +58,7 @@ class AccessSet(msgspec.Struct, frozen=True, gc=False):
 EMPTY_ACCESS: Final = AccessSet()
 FULL_ACCESS: Final = AccessSet(writes_all=True, writes_any=True)
 
-FootprintDecoder = Callable[[bytes, int], "list[Access]"]
+FootprintDecoder = Callable[[bytes, int], list[AccessSet]]
 """A function from `(body, count)` to the access set of each command.
 
 It raises `msgspec.DecodeError` unless the body contains exactly `count` valid commands.

@@ -1,4 +1,4 @@
-"""Persistence and compaction of an EPaxos replica's votes and commits. [rules 66, 76]"""
+"""Persistence and compaction of an EPaxos replica's votes and commits [rules 66, 76]."""
 
 from paxos_twisted.common.limits import Limits
 from paxos_twisted.common.types import Slot
@@ -125,7 +125,7 @@ class Journal:
         return all(slot >= peer_slot for slot, peer_slot in zip(self._snapshot_executed.prefix, executed, strict=True))
 
     def _compact_instances(self) -> None:
-        """Discard executed instances that the durable snapshot covers. [rule 76]
+        """Discard executed instances that the durable snapshot covers [rule 76].
 
         Instances executed by all replicas are discarded immediately. Those executed by a majority are discarded, oldest
         first, once they exceed the retention limits.

@@ -18,7 +18,7 @@ ReplicaIndex = Annotated[int, Meta(ge=0, le=NODES_MAX - 1)]
 SlotNumber = Annotated[Slot, Meta(ge=0, le=2**60)]
 SlotOrNoSlot = Annotated[Slot, Meta(ge=-1, le=2**60)]
 Deps = Annotated[tuple[SlotOrNoSlot, ...], Meta(min_length=1, max_length=NODES_MAX)]
-"""For each replica, the highest slot depended on, or -1 for none. All lower slots are included. [EP 4.3]"""
+"""For each replica, the highest slot depended on, or -1 for none. All lower slots are included [EP 4.3]."""
 Seq = Annotated[int, Meta(ge=0, le=2**60)]
 """The sort key within a strongly connected component. Only no-ops use 0."""
 Ballot = Annotated[int, Meta(ge=0, le=2**60)]
@@ -29,7 +29,7 @@ NONE, PREACCEPTED, ACCEPTED, COMMITTED, EXECUTED = range(5)
 
 
 class PreAccept(msgspec.Struct, array_like=True, tag=40, frozen=True, gc=False):
-    """The command leader's proposal, with the dependencies that it knows of. [EP Fig. 2, phase 1]"""
+    """The command leader's proposal, with the dependencies that it knows of [EP Fig. 2, phase 1]."""
 
     sender: NodeId
     replica: ReplicaIndex
@@ -52,7 +52,7 @@ class PreAcceptReply(msgspec.Struct, array_like=True, tag=41, frozen=True, gc=Fa
 
 
 class Accept(msgspec.Struct, array_like=True, tag=42, frozen=True, gc=False):
-    """A request to accept a value in `ballot`. [EP Fig. 2, phase 2; EP* Fig. 3]"""
+    """A request to accept a value in `ballot` [EP Fig. 2, phase 2; EP* Fig. 3]."""
 
     sender: NodeId
     replica: ReplicaIndex
@@ -88,7 +88,7 @@ class Commit(msgspec.Struct, array_like=True, tag=44, frozen=True, gc=False):
 
 
 class Prepare(msgspec.Struct, array_like=True, tag=45, frozen=True, gc=False):
-    """A request to join a recovery ballot and report the instance's state. [EP* Fig. 3, Recover]"""
+    """A request to join a recovery ballot and report the instance's state [EP* Fig. 3, Recover]."""
 
     sender: NodeId
     replica: ReplicaIndex
@@ -97,7 +97,7 @@ class Prepare(msgspec.Struct, array_like=True, tag=45, frozen=True, gc=False):
 
 
 class PrepareReply(msgspec.Struct, array_like=True, tag=46, frozen=True, gc=False):
-    """A promise for `ballot`, with the sender's state for the instance. [EP* Fig. 3, RecoverOK]"""
+    """A promise for `ballot`, with the sender's state for the instance [EP* Fig. 3, RecoverOK]."""
 
     sender: NodeId
     replica: ReplicaIndex
@@ -117,7 +117,7 @@ class PrepareReply(msgspec.Struct, array_like=True, tag=46, frozen=True, gc=Fals
 
 
 class Validate(msgspec.Struct, array_like=True, tag=47, frozen=True, gc=False):
-    """A request for conflicts that could rule out a fast-path commit of this value. [EP* Fig. 3]"""
+    """A request for conflicts that could rule out a fast-path commit of this value [EP* Fig. 3]."""
 
     sender: NodeId
     replica: ReplicaIndex
@@ -148,7 +148,7 @@ class ValidateReply(msgspec.Struct, array_like=True, tag=48, frozen=True, gc=Fal
 
 
 class Waiting(msgspec.Struct, array_like=True, tag=49, frozen=True, gc=False):
-    """A notice that a recovery is blocked, and that `votes` replicas pre-accepted its value unchanged. [EP* Fig. 3]"""
+    """A notice that a recovery is blocked, and that `votes` replicas pre-accepted its value unchanged [EP* Fig. 3]."""
 
     sender: NodeId
     replica: ReplicaIndex
@@ -202,7 +202,7 @@ class FetchCommits(msgspec.Struct, array_like=True, tag=53, frozen=True, gc=Fals
 
 
 class Compacted(msgspec.Struct, array_like=True, tag=54, frozen=True, gc=False):
-    """A notice that an instance is executed and compacted. It must never be reported as unseen. [rule 77]"""
+    """A notice that an instance is executed and compacted. It must never be reported as unseen [rule 77]."""
 
     sender: NodeId
     replica: ReplicaIndex

@@ -1,4 +1,4 @@
-"""Admission control for local instances. [rule 75]
+"""Admission control for local instances [rule 75].
 
 Under sustained load on one key, dependency chains can grow without bound and starve execution (EPaxos Revisited,
 section 4). Each replica therefore limits its in-flight instances per written key. Further commands are parked at that

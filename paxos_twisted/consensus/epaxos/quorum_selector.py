@@ -1,4 +1,4 @@
-"""Thrifty quorum selection: the next responsive replicas in ring order. [rule 68]
+"""Thrifty quorum selection: the next responsive replicas in ring order [rule 68].
 
 A failed replica must not cost every command a timeout. Suspected and disconnected peers are excluded. A peer that times
 out for another reason, such as a pause, power loss or slow disk, is deprioritized for long enough that the failure

@@ -1,4 +1,4 @@
-"""EPaxos quorum sizes and thrifty peer order. [EP 4.2; EP* section 3]
+"""EPaxos quorum sizes and thrifty peer order [EP 4.2; EP* section 3].
 
 ::
 

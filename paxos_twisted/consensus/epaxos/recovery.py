@@ -1,4 +1,4 @@
-"""The state machine that recovers one instance. [EP* Fig. 3; rules 69, 79]
+"""The state machine that recovers one instance [EP* Fig. 3; rules 69, 79].
 
 ::
 
@@ -159,7 +159,7 @@ class Recovery:
         return False
 
     def _evaluate_prepare_quorum(self) -> None:
-        """Choose the next phase from a quorum of replies. [rule 69 b-e; case a arrives as a Commit]"""
+        """Choose the next phase from a quorum of replies [rule 69 b-e; case a arrives as a Commit]."""
         self.quorum = tuple(sorted(self.prepare_replies))
         prepare_replies = [self.prepare_replies[node] for node in self.quorum]
         max_vbal = max(reply.vbal for reply in prepare_replies)

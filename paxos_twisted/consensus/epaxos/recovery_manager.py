@@ -1,4 +1,4 @@
-"""Messaging, retries and preemption for the recoveries that a replica leads. [EP* Fig. 3; rule 69]"""
+"""Messaging, retries and preemption for the recoveries that a replica leads [EP* Fig. 3; rule 69]."""
 
 from collections.abc import Callable
 from random import Random
@@ -124,7 +124,7 @@ class RecoveryManager:
         self._overdue.postpone(instance.id, self._acceptor.now_ms + self._backoff_ms(1))
 
     def start(self, instance: Instance, attempt: int = 0) -> None:
-        """Start a recovery by broadcasting a Prepare with a ballot higher than any seen. [rule 69]"""
+        """Start a recovery by broadcasting a Prepare with a ballot higher than any seen [rule 69]."""
         highest_ballot = max(instance.bal, self._ballot_hints.get(instance.id, 0))
         ballot = (highest_ballot // ROUND_STRIDE + 1 + self._ballot_offset) * ROUND_STRIDE + self.node
         noop = InstanceValue(NOOP, 1, (NO_SLOT,) * len(self.members), 0)

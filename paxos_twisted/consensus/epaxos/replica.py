@@ -430,7 +430,7 @@ class EPaxos(BaseReplica):
                 "highest": list(self.instances.highest),
                 "instances": len(self.instances),
                 "buffered_slots": self.executor.backlog_size,
-                "own_open": len(self.command_leader.in_flight),
+                "local_instances_pending": len(self.command_leader.in_flight),
                 "keys": len(self.index),
             },
             "recovering": len(self.recoveries.active),
@@ -457,6 +457,6 @@ class EPaxos(BaseReplica):
 
 
 COUNTERS = (
-    "fast", "slow", "recovered", "recovered_noop", "proposed_again", "recoveries", "recoveries_failed",
+    "fast", "slow", "recovered", "recovered_noop", "reproposals", "recoveries", "recoveries_failed",
     "thrifty_fallbacks", "executed", "messages",
 )  # fmt: skip

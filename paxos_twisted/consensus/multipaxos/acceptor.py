@@ -1,4 +1,4 @@
-"""The acceptor: promises rounds and votes for values. [Paxos Made Simple, 2.2; Lab: acceptor]"""
+"""The acceptor: promises rounds and votes for values [Paxos Made Simple, 2.2; Lab: acceptor]."""
 
 from paxos_twisted.common.types import NO_ROUND, NodeId, Round, Slot
 from paxos_twisted.consensus.multipaxos.messages import Accept, Learn, Prepare, Promise, Vote

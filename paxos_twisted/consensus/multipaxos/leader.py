@@ -58,7 +58,7 @@ class LeaderRole:
         self.proposer = replica.proposer
         self.role = FOLLOWER
         self.election = StickyElection(replica.node, len(replica.members), settings.phase1_ms, rng)
-        self.monarchical = MonarchicalDetector(replica.members) if settings.policy == "lab" else None
+        self.monarchical = MonarchicalDetector(replica.members) if settings.policy == "monarchical" else None
         if self.monarchical is not None:
             self.monarchical.subscribe(self._on_trust)
         is_thrifty = settings.thrifty and self.monarchical is None
@@ -103,7 +103,7 @@ class LeaderRole:
             self.election.yield_to_candidate(self.replica.now_ms, self.replica.settings.delay_ms)
 
     def _lead_if_designated(self) -> None:
-        """Lead in the lowest round, if this is the initial leader and a quorum is connected. [rule 33]
+        """Lead in the lowest round, if this is the initial leader and a quorum is connected [rule 33].
 
         Nothing needs to be persisted. The designation does not survive a restart, so the round is used only once.
         """
@@ -289,7 +289,7 @@ class LeaderRole:
     # Monarchical policy
 
     def _on_trust(self, leader: NodeId) -> None:
-        """Handle a new leader from the monarchical detector, before it has won a round. [Lab: trust event]"""
+        """Handle a new leader from the monarchical detector, before it has won a round [Lab: trust event]."""
         if self.election.leader != NO_NODE:
             self._lose_leader("suspect" if leader < self.election.leader else "restore")
         if leader == self.replica.node:
@@ -463,10 +463,10 @@ class LeaderRole:
         if not was_leader:
             return
         self.outbox.output.events.append(SteppedDown(rnd, cause))
-        if cause not in ("round", "sealed"):
+        if cause not in ("round", "reconfigured"):
             self.outbox.send(replica.peers, Resign(replica.node, rnd))
         if self.monarchical is None and self.election.leader == replica.node:
-            self._lose_leader("handover" if cause in ("asked", "stopping", "sealed") else cause)
+            self._lose_leader("handover" if cause in ("requested", "stopping", "reconfigured") else cause)
             # After a preemption, the higher round may have no leader. An immediate pre-vote will find out.
             if cause != "round":
                 self.election.postpone(replica.now_ms + replica.settings.phase1_ms)

@@ -1,4 +1,4 @@
-"""The learner, which decides a value on a quorum of votes in one round. [Paxos Made Simple, 2.3; Lab: learner]"""
+"""The learner, which decides a value on a quorum of votes in one round [Paxos Made Simple, 2.3; Lab: learner]."""
 
 from paxos_twisted.common.types import NodeId, Round, Slot
 from paxos_twisted.consensus.multipaxos.messages import Accept, Decision, Learn

@@ -17,7 +17,7 @@ RoundNumber = Annotated[Round, Meta(ge=-1, le=2**60)]
 
 
 class Prepare(msgspec.Struct, array_like=True, tag=1, frozen=True, gc=False):
-    """A request for a promise that covers all slots from `slot` onward. [2.2 phase 1a; section 3]"""
+    """A request for a promise that covers all slots from `slot` onward [2.2 phase 1a; section 3]."""
 
     sender: NodeId
     slot: SlotNumber
@@ -41,7 +41,7 @@ class Vote(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class Promise(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False):
-    """A promise not to vote in any round below `rnd`, with the sender's earlier votes. [2.2 phase 1b]"""
+    """A promise not to vote in any round below `rnd`, with the sender's earlier votes [2.2 phase 1b]."""
 
     to: NodeId
     sender: NodeId
@@ -53,7 +53,7 @@ class Promise(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False):
 
 
 class Accept(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False):
-    """A request to vote for a run of values starting at `slot`. [2.2 phase 2a]"""
+    """A request to vote for a run of values starting at `slot` [2.2 phase 2a]."""
 
     sender: NodeId
     slot: SlotNumber
@@ -75,7 +75,7 @@ class Accept(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False):
 
 
 class Learn(msgspec.Struct, array_like=True, tag=4, frozen=True, gc=False):
-    """A notice that the sender has voted for these slots in round `rnd`. [2.2 phase 2b; 2.3]
+    """A notice that the sender has voted for these slots in round `rnd` [2.2 phase 2b; 2.3].
 
     `values` is omitted on the wire, because the round and slot identify the values in the Accept.
     """
@@ -96,7 +96,7 @@ class Reject(msgspec.Struct, array_like=True, tag=5, frozen=True, gc=False):
 
 
 class PreVote(msgspec.Struct, array_like=True, tag=6, frozen=True, gc=False):
-    """A request for support, sent before the candidate increments its round. [Raft dissertation, 9.6]"""
+    """A request for support, sent before the candidate increments its round [Raft dissertation, 9.6]."""
 
     sender: NodeId
     campaign_id: int

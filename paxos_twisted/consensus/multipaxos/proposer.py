@@ -1,4 +1,4 @@
-"""The proposer, which runs phase 1 once per round and phase 2 for each run. [Paxos Made Simple, 2.2, 3]"""
+"""The proposer, which runs phase 1 once per round and phase 2 for each run [Paxos Made Simple, 2.2, 3]."""
 
 from collections import deque
 from collections.abc import Sequence
@@ -59,7 +59,7 @@ class Proposer:
         self._bound_accepts: deque[Accept] = deque()
         self._queue: deque[Batch] = deque()
         self._queued_count = 0
-        self._next: Slot = NO_SLOT
+        self._next_slot: Slot = NO_SLOT
         self.in_flight: RunMap[Accept] = RunMap()
         """Accepts that were sent but are not yet in the decided prefix."""
         self._in_flight_bytes = 0
@@ -85,7 +85,7 @@ class Proposer:
         assert self.crnd == self.node
         self.phase1_done = True
         self.bound_to = self.adu
-        self._next = self.adu + 1
+        self._next_slot = self.adu + 1
 
     def reset_phase1(self) -> None:
         """Discard the results of phase 1."""
@@ -115,7 +115,7 @@ class Proposer:
         self._bound_accepts = deque(accepts)
         self._promises.clear()
         self.bound_to = accepts[-1].slot + accepts[-1].count - 1 if accepts else self.adu
-        self._next = self.bound_to + 1
+        self._next_slot = self.bound_to + 1
         self.in_flight.clear()
         self._in_flight_bytes = 0
         return accepts
@@ -162,7 +162,7 @@ class Proposer:
     @property
     def pending_count(self) -> int:
         """The number of client commands that are queued or in flight."""
-        return self._queued_count + max(self._next - 1 - max(self.adu, self.bound_to), 0)
+        return self._queued_count + max(self._next_slot - 1 - max(self.adu, self.bound_to), 0)
 
     def propose(self, batch: Batch) -> None:
         """Queue client commands. `take_accepts` releases them after phase 1, as the window allows."""
@@ -233,9 +233,9 @@ class Proposer:
         # Bound slots count toward the byte limit. Otherwise, each leader change could add a window of undecided votes
         # until a promise no longer fits in a frame.
         in_flight_bytes = self._in_flight_bytes + sum(len(accept.values) for accept in accepts)
-        self._next = max(self._next, self.adu + 1)
+        self._next_slot = max(self._next_slot, self.adu + 1)
         while self._queue:
-            free_slots = self.adu + self.alpha + 1 - self._next
+            free_slots = self.adu + self.alpha + 1 - self._next_slot
             if self._must_wait(self._queue[0], free_slots):
                 return
             if self.skipped_slots:
@@ -243,16 +243,16 @@ class Proposer:
             if free_slots <= 0 or in_flight_bytes >= self._limits.window_bytes:
                 return
             run = self._next_run(free_slots)
-            accepts.append(Accept(self.node, self._next, self.crnd, run.body, run.count))
-            self._next += run.count
+            accepts.append(Accept(self.node, self._next_slot, self.crnd, run.body, run.count))
+            self._next_slot += run.count
             in_flight_bytes += len(run.body)
 
     def _skip_slots(self, free_slots: int) -> int:
         """Advance past `skipped_slots` and return the maximum length of the next run."""
-        while self._next in self.skipped_slots:
-            self._next += 1
+        while self._next_slot in self.skipped_slots:
+            self._next_slot += 1
             free_slots -= 1
-        distances = [slot - self._next for slot in self.skipped_slots if slot > self._next]
+        distances = [slot - self._next_slot for slot in self.skipped_slots if slot > self._next_slot]
         return min(free_slots, *distances) if distances else free_slots
 
     def _next_run(self, free_slots: int) -> Batch:
@@ -288,7 +288,7 @@ class Proposer:
 
     def depose(self) -> tuple[list[Batch], list[Batch]]:
         """Stop proposing, and return the client batches as `(unsent, in_flight)`."""
-        if self.skipped_slots and self._next > min(self.skipped_slots):
+        if self.skipped_slots and self._next_slot > min(self.skipped_slots):
             self.skipped_slots = frozenset()
         unsent = list(self._queue)
         # Exclude the slots bound by phase 1, since no local client is waiting for them.
@@ -297,6 +297,6 @@ class Proposer:
         self._queued_count = 0
         self.in_flight.clear()
         self._in_flight_bytes = 0
-        self._next = self.adu + 1
+        self._next_slot = self.adu + 1
         self.reset_phase1()
         return unsent, in_flight

@@ -93,7 +93,7 @@ class MultiPaxos(LogReplica):
         self.deferred_accepts: list[Accept] = []
         """Accepts whose remaining processing waits until the latency-critical output has been taken."""
         self._buffered_decisions: RunMap[Decision] = RunMap()  # Decided slots after a gap.
-        self._ahead_bytes = 0  # A cheap upper bound on `unapplied_bytes`.
+        self._unapplied_bytes_bound = 0  # A cheap upper bound on `unapplied_bytes`.
         self._leader_progress = (NO_ROUND, NO_SLOT)  # The highest (round, adu) reported by a leader.
         if restored.decided:
             self.first_log_slot = restored.decided[0].slot
@@ -280,7 +280,7 @@ class MultiPaxos(LogReplica):
             self.outbox.send(self.peers, self.make_heartbeat())
         self.leader_role.on_tick()
         self.catch_up_if_behind()
-        self._ahead_bytes = self.unapplied_bytes
+        self._unapplied_bytes_bound = self.unapplied_bytes
         self.update_readiness(self.failure_detector.connected(), self.quorum_size - 1)
         self.persist_adu_if_idle()
 
@@ -303,9 +303,9 @@ class MultiPaxos(LogReplica):
             "log": {
                 "first_slot": self.first_log_slot,
                 "buffered_slots": sum(run.count for run in self._buffered_decisions),
-                "open_runs": len(self.proposer.in_flight),
+                "in_flight_runs": len(self.proposer.in_flight),
             },
-            "silent_slots": [[start, stop] for start, stop in self.acceptor.corrupt_slots],
+            "corrupt_slots": [[start, stop] for start, stop in self.acceptor.corrupt_slots],
         }
 
     def check_invariants(self) -> None:
@@ -326,7 +326,7 @@ class MultiPaxos(LogReplica):
         if (
             self.disk is DiskState.FULL
             or stop > self.adu + 2 * ALPHA_MAX
-            or self._ahead_bytes > self.limits.unapplied_bytes
+            or self._unapplied_bytes_bound > self.limits.unapplied_bytes
         ):
             return
         acceptor, outbox, is_local = self.acceptor, self.outbox, accept.sender == self.node
@@ -342,12 +342,12 @@ class MultiPaxos(LogReplica):
         if learn is not None:
             if acceptor.unwritten_votes:
                 for vote in acceptor.unwritten_votes:
-                    self._ahead_bytes += len(vote.vval)
+                    self._unapplied_bytes_bound += len(vote.vval)
                     outbox.persist(VoteRecord(vote.vrnd, vote.slot, vote.count, vote.vval, self.adu))
                 self.recorded_adu = self.adu
                 acceptor.unwritten_votes.clear()
-                if self._ahead_bytes > self.limits.unapplied_bytes:
-                    self._ahead_bytes = self.unapplied_bytes
+                if self._unapplied_bytes_bound > self.limits.unapplied_bytes:
+                    self._unapplied_bytes_bound = self.unapplied_bytes
             if is_local:
                 outbox.when_durable(self._on_learn, learn)
             else:

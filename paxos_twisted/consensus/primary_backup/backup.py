@@ -42,7 +42,7 @@ class BackupRole:
                 return
             replica.enter_view(view, new_view.stop)
             # A member of the view already stores the committed values of all earlier slots.
-            if replica.node in view.members and self.log.end_position >= new_view.start - 1:
+            if replica.node in view.members and self.log.end >= new_view.start - 1:
                 replica.commit(new_view.start - 1)
         replica.catch_up.record_peer_progress(new_view.sender, new_view.start - 1)
         replica.follow(new_view.sender, view.number)

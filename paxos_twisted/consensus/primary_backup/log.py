@@ -87,7 +87,7 @@ class ReplicaLog:
         self._match_cache = (-1, NO_SLOT)
 
     @property
-    def end_position(self) -> Slot:
+    def end(self) -> Slot:
         """The last slot before the first gap, regardless of view."""
         slot = self.adu
         while (entry := self.entries.find(slot + 1)) is not None:

@@ -23,7 +23,7 @@ class ViewLogMessage(msgspec.Struct, array_like=True, tag=70, frozen=True, gc=Fa
 
 
 class ViewPreVote(msgspec.Struct, array_like=True, tag=71, frozen=True, gc=False):
-    """A request for support, sent before proposing a view change. [Raft dissertation, 9.6]
+    """A request for support, sent before proposing a view change [Raft dissertation, 9.6].
 
     The sender needs replies from a majority, so a node behind an inbound partition cannot disrupt the view.
     """

@@ -64,7 +64,7 @@ class PreVoteTracker:
         self._failures += 1
         self.next_attempt_ms = now_ms + backoff + self._rng.randrange(backoff)
 
-    def end_position(self) -> None:
+    def end(self) -> None:
         """Cancel any pending pre-vote and clear the backoff."""
         self._deadline_ms = None
         self._failures = 0

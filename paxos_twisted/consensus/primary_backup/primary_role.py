@@ -39,7 +39,7 @@ class PrimaryRole:
         """The number of client commands that are queued or in flight."""
         if self.primary is None:
             return 0
-        return self.queue.count + max(self.primary.end_position - max(self.log.adu, self._first_client_slot - 1), 0)
+        return self.queue.count + max(self.primary.end - max(self.log.adu, self._first_client_slot - 1), 0)
 
     @property
     def in_flight_runs(self) -> int:
@@ -53,7 +53,7 @@ class PrimaryRole:
         `adu` were committed. It therefore replicates all of them again in the new view before any new command.
         """
         replica, log, outbox = self.replica, self.log, self.outbox
-        end = log.end_position
+        end = log.end
         replica.enter_view(view, end + 1)
         start = log.adu + 1
         if self.primary is None:
@@ -93,19 +93,19 @@ class PrimaryRole:
     def propose_queued(self, primary: PrimaryState) -> None:
         """Assign slots to the queued commands that fit in the window, and persist and send them in parallel."""
         view_number = primary.view.number
-        previous_end = primary.end_position
+        previous_end = primary.end
         while self.queue.count:
-            free_slots = self.log.adu + self.alpha - primary.end_position
+            free_slots = self.log.adu + self.alpha - primary.end
             if free_slots <= 0 or self._in_flight_bytes >= self.replica.limits.window_bytes:
                 break
             batch = self.queue.take(free_slots)
             assert batch is not None
-            entry = LogEntry(primary.end_position + 1, view_number, batch.body, batch.count)
-            primary.end_position = entry.stop - 1
+            entry = LogEntry(primary.end + 1, view_number, batch.body, batch.count)
+            primary.end = entry.stop - 1
             self._append(entry)
             self._send_update(primary, entry)
-        if primary.end_position > previous_end:
-            self.outbox.when_durable(self._on_durable, (view_number, primary.end_position))
+        if primary.end > previous_end:
+            self.outbox.when_durable(self._on_durable, (view_number, primary.end))
 
     def _append(self, entry: LogEntry) -> None:
         """Append an entry to the local log and count it against the window."""
@@ -127,7 +127,7 @@ class PrimaryRole:
         receivers: list[NodeId] = []
         window = self.replica.limits.window_bytes
         for node, follower in primary.followers.items():
-            if follower.is_streaming and follower.next_position == entry.slot and follower.in_flight_bytes < window:
+            if follower.is_streaming and follower.next_slot == entry.slot and follower.in_flight_bytes < window:
                 follower.on_sent(entry, self.replica.now_ms)
                 receivers.append(node)
         if receivers:
@@ -139,18 +139,18 @@ class PrimaryRole:
 
     def stream(self, primary: PrimaryState, node: NodeId, follower: FollowerProgress) -> None:
         """Send `node` its unsent entries, up to its flow control window."""
-        if not follower.is_streaming or follower.next_position > primary.end_position:
+        if not follower.is_streaming or follower.next_slot > primary.end:
             return
-        if follower.next_position < self.log.first:
+        if follower.next_slot < self.log.first:
             self.outbox.output.snapshot_requesters.append(node)
             follower.rewind(self.log.first, self.replica.settings.delay_ms)
         free_bytes = self.replica.limits.window_bytes - follower.in_flight_bytes
         for entry in self.log.iter_entries(
-            follower.next_position, primary.end_position + 1, min(free_bytes, self.replica.limits.catch_up_bytes)
+            follower.next_slot, primary.end + 1, min(free_bytes, self.replica.limits.catch_up_bytes)
         ):
             follower.on_sent(entry, self.replica.now_ms)
             self.outbox.send((node,), self._make_update(primary, entry))
-            if follower.next_position <= primary.end_position and node not in primary.view.members:
+            if follower.next_slot <= primary.end and node not in primary.view.members:
                 self.replica.catch_up_bytes_sent += len(entry.body)
 
     def on_link_up(self, node: NodeId) -> None:
@@ -167,7 +167,7 @@ class PrimaryRole:
     def on_ack(self, ack: Ack) -> None:
         """Record a follower's progress, advance the commit point and send more entries."""
         primary = self.primary
-        if primary is None or ack.view_number != primary.view.number or ack.slot > primary.end_position:
+        if primary is None or ack.view_number != primary.view.number or ack.slot > primary.end:
             return
         follower = primary.followers[ack.sender]
         if not follower.is_streaming and ack.sender in primary.view.members:
@@ -177,7 +177,7 @@ class PrimaryRole:
             return
         self.advance_commit(primary)
         if self.primary is primary:
-            if follower.next_position <= primary.end_position:
+            if follower.next_slot <= primary.end:
                 self.stream(primary, ack.sender, follower)
             if ack.sender in primary.joining and ack.sender not in primary.requested:
                 self.replica.view_changer.reconcile_members(primary)
@@ -250,16 +250,21 @@ class PrimaryRole:
         returned = self.outbox.output.returned
         returned.extend(ReturnedBatch(batch, False, reason) for batch in self.queue.drain())
         start = max(self._first_client_slot, self.log.adu + 1)
-        for entry in list(self.log.iter_entries(start, primary.end_position + 1, 2**62)):
+        for entry in list(self.log.iter_entries(start, primary.end + 1, 2**62)):
             returned.append(ReturnedBatch(Batch(entry.body, entry.count), True, reason))
         self._in_flight.clear()
         self._in_flight_bytes = 0
         replica.view_changer.cancel()
         view_number = primary.view.number
         self.outbox.output.events.append(SteppedDown(view_number, "round" if cause == "view" else cause))
-        if cause not in ("view", "sealed"):
+        if cause not in ("view", "reconfigured"):
             self.outbox.send(replica.peers, Resign(replica.node, view_number, replica.is_leaving))
-        leader_change_causes = {"asked": "handover", "stopping": "handover", "sealed": "handover", "quorum": "quorum"}
+        leader_change_causes = {
+            "requested": "handover",
+            "stopping": "handover",
+            "reconfigured": "handover",
+            "quorum": "quorum",
+        }
         replica.clear_primary(leader_change_causes.get(cause, "round"))
 
     def check_invariants(self) -> None:
@@ -273,6 +278,6 @@ class PrimaryRole:
         assert primary.view == replica.view == replica.entered_view
         assert primary.view.primary == replica.node == replica.leader
         assert primary.view.nonce == replica.nonce or primary.view.number == FIRST_VIEW_NUMBER
-        assert self.log.last_matching_slot(primary.view.number) == primary.end_position
+        assert self.log.last_matching_slot(primary.view.number) == primary.end
         assert primary.requested <= primary.joining
-        assert all(follower.acked <= primary.end_position for follower in primary.followers.values())
+        assert all(follower.acked <= primary.end for follower in primary.followers.values())

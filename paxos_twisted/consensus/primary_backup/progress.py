@@ -30,7 +30,7 @@ class FollowerProgress:
         "in_flight_bytes",
         "is_streaming",
         "join_watermark",
-        "next_position",
+        "next_slot",
         "resend_ms",
         "unacked_since_ms",
     )
@@ -40,7 +40,7 @@ class FollowerProgress:
         """Whether the peer has acknowledged this view."""
         self.is_streaming = is_streaming
         """Whether the peer receives updates. Nodes outside the view do so only when nearly caught up."""
-        self.next_position = start
+        self.next_slot = start
         """The next slot to send."""
         self.acked: Slot = NO_SLOT
         """The last slot that the peer has acknowledged in this view."""
@@ -57,12 +57,12 @@ class FollowerProgress:
 
     def on_sent(self, entry: LogEntry, now_ms: int) -> None:
         """Record that `entry`, which must start at `next_slot`, was sent."""
-        assert entry.slot == self.next_position
+        assert entry.slot == self.next_slot
         if not self._in_flight:
             self._sent_ms = now_ms
         if self.unacked_since_ms is None:
             self.unacked_since_ms = now_ms
-        self.next_position = entry.stop
+        self.next_slot = entry.stop
         self.in_flight_bytes += len(entry.body)
         self._in_flight.append((entry.stop, len(entry.body)))
 
@@ -73,7 +73,7 @@ class FollowerProgress:
             return False
         self.acked = slot
         self.resend_ms = resend_ms
-        self.next_position = max(self.next_position, slot + 1)
+        self.next_slot = max(self.next_slot, slot + 1)
         while self._in_flight and self._in_flight[0][0] <= slot + 1:
             self.in_flight_bytes -= self._in_flight.popleft()[1]
         self._sent_ms = now_ms
@@ -88,7 +88,7 @@ class FollowerProgress:
         """Rewind to the first unacknowledged slot, but not below `first`, and double the timeout."""
         self._in_flight.clear()
         self.in_flight_bytes = 0
-        self.next_position = max(self.acked + 1, first)
+        self.next_slot = max(self.acked + 1, first)
         self.resend_ms = min(2 * self.resend_ms, resend_max_ms)
 
 
@@ -110,7 +110,7 @@ class PrimaryState:
         self.node = node
         self.view = view
         self.start = start
-        self.end_position = end
+        self.end = end
         """The last assigned slot. It never decreases."""
         self.stop = end + 1
         """The end (exclusive) of the slots inherited from the previous view."""
@@ -133,13 +133,11 @@ class PrimaryState:
 
     def commit_point(self) -> Slot:
         """Return the last slot that is durable locally and on all required peers."""
-        return min(self.acked, *(self.followers[node].acked for node in self.required), self.end_position)
+        return min(self.acked, *(self.followers[node].acked for node in self.required), self.end)
 
     def replication_lag(self, node: NodeId) -> int:
         """Return the number of assigned slots that `node` has not acknowledged, or 0 if it is not required."""
-        return (
-            max(self.end_position - max(self.followers[node].acked, self.start - 1), 0) if node in self.required else 0
-        )
+        return max(self.end - max(self.followers[node].acked, self.start - 1), 0) if node in self.required else 0
 
     def cancel_join(self, node: NodeId) -> None:
         """Stop streaming to a node outside the view, unless a view that includes it was already requested."""

@@ -355,25 +355,25 @@ class PrimaryBackup(LogReplica):
         common, primary, last_slot = super().status(), self.primary, self.log.entries.stop - 1
         return {
             "role": {"primary": "leader", "candidate": "candidate"}.get(self.role, "follower"),
-            "part": self.role,
+            "view_role": self.role,
             "round": self.view.number,
             "mode": self.settings.mode,
             "view": {
-                "epoch": self.view.number,
+                "number": self.view.number,
                 "entered": self.entered_view.number,
                 "primary": self.view.primary,
-                "queue": list(self.view.backups),
+                "backups": list(self.view.backups),
                 "serving": self.leader == self.view.primary,
             },
             **common,
             "detector": common["detector"] | {"policy": "queue"},
             "log": {
                 "first_slot": self.log.first,
-                "held_to": last_slot,
-                "open_runs": self.primary_role.in_flight_runs,
+                "last_slot": last_slot,
+                "in_flight_runs": self.primary_role.in_flight_runs,
                 "buffered_slots": max(last_slot - self.log.adu, 0) if primary is None else 0,
             },
-            "silent_slots": [[start, stop] for start, stop in self.log.corrupt_slots],
+            "corrupt_slots": [[start, stop] for start, stop in self.log.corrupt_slots],
             "view_log": self.view_service.status(),
         }
 
@@ -381,8 +381,8 @@ class PrimaryBackup(LogReplica):
         """Return the `/status` fields for one peer, including its role and acknowledged slot."""
         backups = {} if self.primary is None else self.primary.followers
         return super().peer_status(node) | {
-            "able": self.peer_tracker.by_id[node].is_eligible,
-            "part": self._peer_role(node),
+            "eligible": self.peer_tracker.by_id[node].is_eligible,
+            "view_role": self._peer_role(node),
             "acked": backups[node].acked if node in backups else NO_SLOT,
         }
 

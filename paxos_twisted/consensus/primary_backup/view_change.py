@@ -55,7 +55,7 @@ class ViewChanger:
 
     def cancel(self) -> None:
         """Abandon any pending pre-vote or view change request."""
-        self.pre_vote_tracker.end_position()
+        self.pre_vote_tracker.end()
         self.replica.view_service.cancel_request()
 
     def poll(self) -> None:
@@ -220,7 +220,7 @@ class ViewChanger:
                 ):
                     follower.is_streaming = True
                     follower.rewind(next_slot, replica.settings.phase2_ms)
-                    follower.join_watermark = primary.end_position
+                    follower.join_watermark = primary.end
                     replica.primary_role.stream(primary, node, follower)
                     if follower.acked >= follower.join_watermark:
                         primary.joining.add(node)

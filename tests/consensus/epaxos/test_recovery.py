@@ -1,4 +1,4 @@
-"""Tests for EPaxos recovery and the acceptor, including Sutra's counterexample. [EP* Fig. 3; rules 69, 79]"""
+"""Tests for EPaxos recovery and the acceptor, including Sutra's counterexample [EP* Fig. 3; rules 69, 79]."""
 
 from random import Random
 

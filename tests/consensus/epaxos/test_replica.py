@@ -279,7 +279,7 @@ def test_commands_recovered_as_noop_are_reproposed() -> None:
     cluster.settle()
     assert cluster.decided[0, 0][0] == NOOP
     assert cluster.decided[0, 1][0] == command
-    assert sum_counter(cluster, "proposed_again") == 1
+    assert sum_counter(cluster, "reproposals") == 1
 
 
 def test_slot_is_not_reused_after_restart() -> None:

@@ -149,7 +149,7 @@ def test_truncation_retains_instances_not_in_snapshot() -> None:
     restarted.take_output()
     assert restarted.instances.executed == engine.instances.executed
     assert restarted.adu == engine.adu
-    assert restarted.command_leader.next_position == engine.command_leader.next_position
+    assert restarted.command_leader.next_slot == engine.command_leader.next_slot
     original = engine.instances.get(2, engine.instances.logs[2].highest)
     restored = restarted.instances.get(2, engine.instances.logs[2].highest)
     assert original is not None
@@ -192,5 +192,5 @@ def test_installed_snapshot_replaces_missing_instances() -> None:
     assert lagging.instances.executed == donor.instances.executed
     assert lagging.adu == donor.adu
     assert lagging.executed_set_hash() == donor.executed_set_hash()
-    assert lagging.command_leader.next_position == donor.instances.logs[0].highest + 1
+    assert lagging.command_leader.next_slot == donor.instances.logs[0].highest + 1
     lagging.check_invariants()

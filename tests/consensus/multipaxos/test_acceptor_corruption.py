@@ -1,4 +1,4 @@
-"""Tests that an acceptor abstains on corrupt votes until they are repaired. [rule 52]"""
+"""Tests that an acceptor abstains on corrupt votes until they are repaired [rule 52]."""
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.multipaxos import Accept, Acceptor, Prepare

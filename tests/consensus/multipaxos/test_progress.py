@@ -33,7 +33,7 @@ def drain(engine: MultiPaxos) -> list[object]:
 
 
 def test_lost_accept_is_retransmitted_while_later_slots_are_decided() -> None:
-    engine = make_engine(LEADER, "lab")
+    engine = make_engine(LEADER, "monarchical")
     engine.on_tick(0)
     drain(engine)
     rnd = engine.proposer.crnd
@@ -52,7 +52,7 @@ def test_lost_accept_is_retransmitted_while_later_slots_are_decided() -> None:
 
 
 def test_bound_slots_count_toward_window_bytes() -> None:
-    engine = make_engine(LEADER, "lab", Limits(window_bytes=10))
+    engine = make_engine(LEADER, "monarchical", Limits(window_bytes=10))
     engine.on_tick(0)
     drain(engine)
     engine.on_propose(Batch(b"\x01" * 5, 5))
@@ -81,7 +81,7 @@ def test_candidate_too_many_bytes_behind_is_rejected() -> None:
 
 
 def test_leader_returns_commands_on_conflicting_decision() -> None:
-    engine = make_engine(LEADER, "lab")
+    engine = make_engine(LEADER, "monarchical")
     engine.on_tick(0)
     drain(engine)
     engine.on_message(FOLLOWER, Promise(LEADER, FOLLOWER, engine.proposer.crnd, ()))
@@ -93,7 +93,7 @@ def test_leader_returns_commands_on_conflicting_decision() -> None:
 
 
 def test_leader_steps_down_on_higher_round_vote() -> None:
-    engine = make_engine(LEADER, "lab")
+    engine = make_engine(LEADER, "monarchical")
     engine.on_tick(0)
     drain(engine)
     engine.on_message(FOLLOWER, Promise(LEADER, FOLLOWER, engine.proposer.crnd, ()))
@@ -116,7 +116,9 @@ def test_malformed_run_gets_no_vote() -> None:
 
 
 def test_alpha_1_proposes_batch_one_slot_at_a_time() -> None:
-    engine = MultiPaxos(LEADER, [FOLLOWER, OTHER_PEER, LEADER], Settings(policy="lab", alpha=1), random.Random(1))
+    engine = MultiPaxos(
+        LEADER, [FOLLOWER, OTHER_PEER, LEADER], Settings(policy="monarchical", alpha=1), random.Random(1)
+    )
     engine.on_tick(0)
     drain(engine)
     rnd = engine.proposer.crnd
@@ -132,7 +134,7 @@ def test_alpha_1_proposes_batch_one_slot_at_a_time() -> None:
 
 
 def test_bound_slots_are_merged_into_one_run() -> None:
-    engine = make_engine(LEADER, "lab")
+    engine = make_engine(LEADER, "monarchical")
     engine.on_tick(0)
     drain(engine)
     votes = tuple(Vote(slot, 1, bytes([slot])) for slot in range(100) if slot != 50)
@@ -145,7 +147,9 @@ def test_bound_slots_are_merged_into_one_run() -> None:
 def test_already_decided_bound_slots_are_not_reproposed() -> None:
     # With alpha 1, slots 1 and 2 are still queued when catch-up advances adu past them. If they were proposed, they
     # would stay in flight forever and delay other retransmissions.
-    engine = MultiPaxos(LEADER, [FOLLOWER, OTHER_PEER, LEADER], Settings(policy="lab", alpha=1), random.Random(1))
+    engine = MultiPaxos(
+        LEADER, [FOLLOWER, OTHER_PEER, LEADER], Settings(policy="monarchical", alpha=1), random.Random(1)
+    )
     engine.on_tick(0)
     drain(engine)
     rnd = engine.proposer.crnd
@@ -218,7 +222,7 @@ def test_decided_does_not_apply_to_accept_from_other_round() -> None:
 
 
 def test_leader_announces_adu_once_on_next_tick() -> None:
-    engine = make_engine(LEADER, "lab")
+    engine = make_engine(LEADER, "monarchical")
     engine.on_tick(0)
     drain(engine)
     rnd = engine.proposer.crnd

@@ -168,7 +168,7 @@ def test_l5_39_and_48_bound_accepts_precede_client_requests() -> None:
     assert proposer.take_accepts() == make_accepts(2, (1, V3))
 
 
-def make_engine(node: int = 3, policy: str = "lab", alpha: int = 1) -> MultiPaxos:
+def make_engine(node: int = 3, policy: str = "monarchical", alpha: int = 1) -> MultiPaxos:
     replica = MultiPaxos(
         node_id(node), [node_id(1), node_id(2), node_id(3)], Settings(policy=policy, alpha=alpha), random.Random(1)
     )

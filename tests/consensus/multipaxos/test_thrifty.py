@@ -152,7 +152,7 @@ def test_resignation_triggers_flush() -> None:
     leader.vote(1, 0)
     leader.propose()
     leader.vote(1, 1)
-    leader.engine.resign("asked")
+    leader.engine.resign("requested")
     assert leader.drain_accepts() == [((2,), 1, 1)]
 
 
@@ -165,7 +165,7 @@ def test_full_buffer_triggers_flush(monkeypatch: pytest.MonkeyPatch) -> None:
     assert leader.propose() == [((1,), 2, 1), ((2,), 1, 2)]
 
 
-@pytest.mark.parametrize("settings", [Settings(thrifty=False), Settings(policy="lab")])
+@pytest.mark.parametrize("settings", [Settings(thrifty=False), Settings(policy="monarchical")])
 def test_all_peers_receive_accepts_when_thrifty_is_disabled(settings: Settings) -> None:
     engine = MultiPaxos(LEADER, [NodeId(1), NodeId(2), LEADER], settings, random.Random(1))
     sender = engine.leader_role.thrifty_sender

@@ -161,10 +161,10 @@ def test_matching_prefix_ends_at_gap_or_other_view() -> None:
     log = ReplicaLog()
     log.put(LogEntry(0, 2, make_command(1), 1))
     log.put(LogEntry(2, 3, make_command(3), 1))
-    assert (log.last_matching_slot(2), log.last_matching_slot(3), log.end_position) == (0, -1, 0)
+    assert (log.last_matching_slot(2), log.last_matching_slot(3), log.end) == (0, -1, 0)
     log.put(LogEntry(0, 3, make_command(1), 1))
     log.put(LogEntry(1, 3, make_command(2), 1))
-    assert (log.last_matching_slot(2), log.last_matching_slot(3), log.end_position) == (-1, 2, 2)
+    assert (log.last_matching_slot(2), log.last_matching_slot(3), log.end) == (-1, 2, 2)
 
 
 def test_discard_removes_only_uncommitted_entries() -> None:
@@ -172,9 +172,9 @@ def test_discard_removes_only_uncommitted_entries() -> None:
     log.put(LogEntry(0, 2, b"".join(map(make_command, range(5))), 5))
     log.commit(1)
     log.discard_from(3)
-    assert log.end_position == 2
+    assert log.end == 2
     log.discard_from(0)
-    assert log.end_position == 1, "committed entries must be retained"
+    assert log.end == 1, "committed entries must be retained"
 
 
 def test_corrupt_slots_are_cleared_by_put_and_discard() -> None:
@@ -208,7 +208,7 @@ def test_log_matches_per_slot_model(puts: list[tuple[int, int, int, bool]]) -> N
     end = -1
     while end + 1 in slots:
         end += 1
-    assert log.end_position == end
+    assert log.end == end
     last_matching = -1
     while slots.get(last_matching + 1, (None,))[0] == view_number:
         last_matching += 1
@@ -234,7 +234,7 @@ def recover(
 
 def log_text(log: ReplicaLog) -> str:
     """Return the log's contiguous commands as a string."""
-    return b"".join(entry.body for entry in log.iter_entries(log.first, log.end_position + 1, 10_000)).decode()
+    return b"".join(entry.body for entry in log.iter_entries(log.first, log.end + 1, 10_000)).decode()
 
 
 @pytest.mark.parametrize(

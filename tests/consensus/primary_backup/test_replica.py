@@ -117,7 +117,7 @@ def test_failed_backup_blocks_commits_until_view_change() -> None:
 
 
 def test_isolated_primary_commits_nothing_and_is_replaced() -> None:
-    """Only the majority side commits, and the old primary rejoins as a backup. [rule 82]"""
+    """Only the majority side commits, and the old primary rejoins as a backup [rule 82]."""
     cluster = start_cluster()
     cluster.isolate(1)
     cluster.propose(1, 2)
@@ -135,7 +135,7 @@ def test_isolated_primary_commits_nothing_and_is_replaced() -> None:
 
 
 def test_stale_primary_is_deposed_by_view_number() -> None:
-    """The backups change the view while the old primary is still running. [rule 82]"""
+    """The backups change the view while the old primary is still running [rule 82]."""
     cluster = start_cluster()
     old_view_number = cluster[1].round
     for node in (2, 3):
@@ -203,7 +203,7 @@ def test_acknowledged_commands_survive_successive_primary_crashes() -> None:
 
 @pytest.mark.parametrize("dead", [1, 2], ids=["the primary", "its only backup"])
 def test_command_on_single_disk_is_not_acknowledged(dead: int) -> None:
-    """One of two view members crashes while the third node is lagging, so the survivor must wait. [rule 82]"""
+    """One of two view members crashes while the third node is lagging, so the survivor must wait [rule 82]."""
     cluster, survivor, lagging = start_cluster(), 3 - dead, NodeId(3)
     cluster.kill(lagging)
     cluster.propose(1, 3)
@@ -270,7 +270,7 @@ def test_restarted_node_catches_up_before_joining_view() -> None:
     cluster.settle()
     cluster.start(NodeId(3))
     cluster.run_until(lambda: 3 in cluster[1].view.members)
-    assert cluster[3].log.end_position >= 5
+    assert cluster[3].log.end >= 5
     cluster.run_until(cluster.is_converged)
 
 
@@ -336,7 +336,7 @@ def test_primary_with_inbound_partition_is_replaced() -> None:
 def test_resignation_promotes_first_backup() -> None:
     cluster = start_cluster()
     cluster.sent.clear()
-    cluster[1].resign("asked")
+    cluster[1].resign("requested")
     cluster.settle()
     assert [message.is_leaving for _, _, message in cluster.sent if isinstance(message, Resign)][:1] == [False]
     cluster.run_until(lambda: cluster.primary is cluster[2])
@@ -346,7 +346,7 @@ def test_resignation_promotes_first_backup() -> None:
 def test_transfer_needs_no_timeout_when_pre_vote_overtakes_resign() -> None:
     """The other backups deny the pre-vote at first, and grant it when the Resign arrives."""
     cluster = start_cluster(5)
-    cluster[1].resign("asked")
+    cluster[1].resign("requested")
     cluster.drain(NodeId(1))
     delayed = [envelope for envelope in cluster.in_flight if envelope[1] != 2]
     cluster.in_flight = [envelope for envelope in cluster.in_flight if envelope[1] == 2]
@@ -584,14 +584,14 @@ def test_malformed_update_is_not_stored() -> None:
     cluster = start_cluster()
     view_number = cluster[1].round
     cluster[2].on_message(NodeId(1), Update(NodeId(1), view_number, 0, b"\xc5\xff", -1, 3))
-    assert cluster[2].log.end_position == -1
+    assert cluster[2].log.end == -1
 
 
 def test_messages_from_non_primary_are_ignored() -> None:
     cluster = start_cluster()
     view = cluster[1].view
     cluster[2].on_message(NodeId(3), Update(NodeId(3), view.number, 0, b"\x01", 0, 1))
-    assert cluster[2].log.end_position == -1
+    assert cluster[2].log.end == -1
     later = msgspec.structs.replace(view, number=view.number + 1)
     cluster[2].on_message(NodeId(3), NewView(NodeId(3), later, 0, 0))
     assert cluster[2].entered_view.number == view.number
@@ -614,11 +614,11 @@ def test_status_reports_view_and_backup_progress() -> None:
     cluster.propose(1)
     cluster.settle()
     status = cluster[1].status()
-    assert (status["role"], status["part"]) == ("leader", "primary")
+    assert (status["role"], status["view_role"]) == ("leader", "primary")
     assert status["view"]["primary"] == 1
-    assert status["view"]["queue"] == [2, 3]
+    assert status["view"]["backups"] == [2, 3]
     assert status["peers"]["2"]["acked"] == 0
-    assert status["peers"]["2"]["part"] == "backup"
+    assert status["peers"]["2"]["view_role"] == "backup"
     msgspec.json.encode(status)
     cluster.kill(1)
     assert cluster[3].leader in (NO_NODE, 2)

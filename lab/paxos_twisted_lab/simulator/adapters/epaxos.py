@@ -172,20 +172,22 @@ class EPaxosInvariants(PartialOrderInvariants):
                 durable_vote = self.pre_accepts.get((message.replica, message.slot), {}).get(node)
                 if durable_vote != (message.deps, message.seq):
                     self.report_rule_breach(
-                        f"PRO: node {node} replies with {message!r}, but its durable vote is {durable_vote!r}"
+                        f"promise-integrity: node {node} replies with {message!r}, but its durable vote is {durable_vote!r}"
                     )
             case Accept():
                 self._on_accept(node, message)
             case AcceptReply():
                 votes = self.accepts.get((message.replica, message.slot), {}).get(node, {})
                 if message.ballot not in votes:
-                    self.report_rule_breach(f"PRO: node {node} reports a vote that is not durable: {message!r}")
+                    self.report_rule_breach(
+                        f"promise-integrity: node {node} reports a vote that is not durable: {message!r}"
+                    )
             case Commit():
                 instance_id = (message.replica, message.slot)
                 value = InstanceValue(message.deps, message.seq, message.body == NOOP)
                 if not value.is_noop and message.body not in (None, self._get_initial_proposal(instance_id).body):
                     raise InvariantError(
-                        f"EA: node {node} commits commands that the command leader did not propose [{message!r}]"
+                        f"instance-agreement: node {node} commits commands that the command leader did not propose [{message!r}]"
                     )
                 self.decide(node, instance_id, value)
             case Prepare():
@@ -197,25 +199,30 @@ class EPaxosInvariants(PartialOrderInvariants):
                 initial = self._get_initial_proposal((message.replica, message.slot))
                 if (message.deps, message.seq, message.body) != initial[:3]:
                     raise InvariantError(
-                        f"EA: node {node} validates a value other than the initial proposal [{message!r}]"
+                        f"instance-agreement: node {node} validates a value other than the initial proposal [{message!r}]"
                     )
 
     def _get_initial_proposal(self, instance_id: InstanceId) -> InitialProposal:
         initial = self.initial_proposals.get(instance_id)
         if initial is None:
-            raise InvariantError(f"VAL: instance {instance_id} has commands, but its command leader never proposed any")
+            raise InvariantError(
+                f"validity: instance {instance_id} has commands, but its command leader never proposed any",
+                slots=[instance_id],
+            )
         return initial
 
     def _check_ballot_owner(self, node: NodeId, replica: int, slot: Slot, ballot: int) -> None:
         owner = self.command_leader(replica) if ballot == 0 else ballot % ROUND_STRIDE
         if owner != node:
             raise InvariantError(
-                f"ONE: node {node} uses ballot {ballot} of instance {(replica, slot)}, which belongs to another node"
+                f"uniqueness: node {node} uses ballot {ballot} of instance {(replica, slot)}, which belongs to another node",
+                slots=[(replica, slot)],
             )
         incarnation = self.views[node].incarnation
         if self.ballot_incarnations.setdefault((replica, slot, ballot), incarnation) != incarnation:
             self.report_rule_breach(
-                f"ONE: node {node} reuses ballot {ballot} of instance {(replica, slot)} after a restart"
+                f"uniqueness: node {node} reuses ballot {ballot} of instance {(replica, slot)} after a restart",
+                slots=[(replica, slot)],
             )
 
     def _on_pre_accept(self, node: NodeId, message: PreAccept) -> None:
@@ -234,14 +241,19 @@ class EPaxosInvariants(PartialOrderInvariants):
                     self.check_validity(raw, f"instance {instance_id}")
             self.initial_proposals[instance_id] = initial
         elif existing != initial:
-            raise InvariantError(f"ONE: node {node} uses instance {instance_id} twice: {existing!r} and {initial!r}")
+            raise InvariantError(
+                f"uniqueness: node {node} uses instance {instance_id} twice: {existing!r} and {initial!r}",
+                slots=[instance_id],
+            )
 
     def _on_accept(self, node: NodeId, message: Accept) -> None:
         instance_id = (message.replica, message.slot)
         self._check_ballot_owner(node, *instance_id, message.ballot)
         self._propose(node, instance_id, message.ballot, InstanceValue(message.deps, message.seq, message.body == NOOP))
         if message.body not in (None, NOOP) and message.body != self._get_initial_proposal(instance_id).body:
-            raise InvariantError(f"EA: node {node} proposes commands other than the command leader's [{message!r}]")
+            raise InvariantError(
+                f"instance-agreement: node {node} proposes commands other than the command leader's [{message!r}]"
+            )
 
     def _is_sole_voter(self, instance_id: InstanceId, node: NodeId) -> bool:
         """Return whether only `node` has voted for the instance, in which case losing that vote is safe."""
@@ -252,35 +264,40 @@ class EPaxosInvariants(PartialOrderInvariants):
         proposed = self.proposed.setdefault(instance_id, {})
         if proposed.setdefault(ballot, value) != value:
             raise InvariantError(
-                f"ONE: node {node} proposes {value!r} in {instance_id}, ballot {ballot}, after {proposed!r}"
+                f"uniqueness: node {node} proposes {value!r} in {instance_id}, ballot {ballot}, after {proposed!r}"
             )
         decided = self.decided.get(instance_id)
         if decided is not None and decided != value and self.deciding_ballots[instance_id] < ballot:
             raise InvariantError(
-                f"EA: instance {instance_id} is decided, but ballot {ballot} proposes a different value "
-                f"[{decided!r}, {value!r}]"
+                f"instance-agreement: instance {instance_id} is decided, but ballot {ballot} proposes a different value "
+                f"[{decided!r}, {value!r}]",
+                slots=[instance_id],
             )
 
     def _on_prepare_reply(self, node: NodeId, reply: PrepareReply) -> None:
         instance_id = (reply.replica, reply.slot)
         if self.ballots.get((node, instance_id), 0) < reply.ballot:
-            self.report_rule_breach(f"PRO: node {node} has not durably joined the ballot of {reply!r}")
+            self.report_rule_breach(f"promise-integrity: node {node} has not durably joined the ballot of {reply!r}")
         votes = self.accepts.get(instance_id, {}).get(node, {})
         earlier = [ballot for ballot in votes if ballot < reply.ballot]
         pre_accepted = self.pre_accepts.get(instance_id, {}).get(node)
         if reply.status == ACCEPTED:
             vote = InstanceValue(reply.deps, reply.seq, reply.body == NOOP)
             if votes.get(reply.vbal) != vote or (earlier and max(earlier) > reply.vbal):
-                self.report_rule_breach(f"PRO: node {node} replies with {reply!r}, but its durable votes are {votes!r}")
+                self.report_rule_breach(
+                    f"promise-integrity: node {node} replies with {reply!r}, but its durable votes are {votes!r}"
+                )
         elif earlier:
-            self.report_rule_breach(f"PRO: node {node} omits its votes {votes!r} from {reply!r}")
+            self.report_rule_breach(f"promise-integrity: node {node} omits its votes {votes!r} from {reply!r}")
         elif reply.status == PREACCEPTED:
             if pre_accepted != (reply.deps, reply.seq):
                 self.report_rule_breach(
-                    f"PRO: node {node} replies with {reply!r}, but it pre-accepted {pre_accepted!r}"
+                    f"promise-integrity: node {node} replies with {reply!r}, but it pre-accepted {pre_accepted!r}"
                 )
         elif pre_accepted is not None and not (node in self.corrupted_nodes and self._is_sole_voter(instance_id, node)):
-            self.report_rule_breach(f"PRO: node {node} omits its pre-accept {pre_accepted!r} from {reply!r}")
+            self.report_rule_breach(
+                f"promise-integrity: node {node} omits its pre-accept {pre_accepted!r} from {reply!r}"
+            )
 
     # Log records
 
@@ -300,7 +317,8 @@ class EPaxosInvariants(PartialOrderInvariants):
         ballot = self.ballots.get((node, instance_id), 0)
         if record.bal < ballot and record.status < COMMITTED:  # The ballot is irrelevant after the commit.
             self.report_rule_breach(
-                f"PRO: the durable ballot of node {node} in instance {instance_id} drops to {record.bal}"
+                f"promise-integrity: the durable ballot of node {node} in instance {instance_id} drops to {record.bal}",
+                slots=[instance_id],
             )
         self.ballots[node, instance_id] = max(record.bal, ballot)
         value = InstanceValue(record.deps, record.seq, record.is_noop)
@@ -312,19 +330,23 @@ class EPaxosInvariants(PartialOrderInvariants):
             pre_accepts = self.pre_accepts.setdefault(instance_id, {})
             if pre_accepts.setdefault(node, value[:2]) != value[:2]:
                 self.report_rule_breach(
-                    f"PRO: node {node} pre-accepts {instance_id} again with different attributes: {record!r}"
+                    f"promise-integrity: node {node} pre-accepts {instance_id} again with different attributes: {record!r}"
                 )
             if self.accepts.get(instance_id, {}).get(node):
-                self.report_rule_breach(f"PRO: node {node} reverts {instance_id} from accepted to pre-accepted")
+                self.report_rule_breach(
+                    f"promise-integrity: node {node} reverts {instance_id} from accepted to pre-accepted"
+                )
         elif record.status == ACCEPTED:
             votes = self.accepts.setdefault(instance_id, {}).setdefault(node, {})
             if votes and max(votes) > record.vbal:
-                self.report_rule_breach(f"PRO: the vote of node {node} in {instance_id} drops to ballot {record.vbal}")
+                self.report_rule_breach(
+                    f"promise-integrity: the vote of node {node} in {instance_id} drops to ballot {record.vbal}"
+                )
             if record.vbal % ROUND_STRIDE == node or (record.vbal == 0 and self.command_leader(record.replica) == node):
                 self._propose(node, instance_id, record.vbal, value)  # A local vote can precede the Accept.
             elif self.proposed.get(instance_id, {}).get(record.vbal) != value:
                 raise InvariantError(
-                    f"VAL: node {node} accepts a value in {instance_id} that was never proposed: {record!r}"
+                    f"validity: node {node} accepts a value in {instance_id} that was never proposed: {record!r}"
                 )
             votes[record.vbal] = value
         elif record.status > ACCEPTED:
@@ -338,15 +360,17 @@ class EPaxosInvariants(PartialOrderInvariants):
         if existing is not None:
             if existing != value:
                 raise InvariantError(
-                    f"EA: instance {instance_id} has two decided values [{existing!r}; node {node}: {value!r}]"
+                    f"instance-agreement: instance {instance_id} has two decided values [{existing!r}; node {node}: {value!r}]",
+                    slots=[instance_id],
                 )
             return
         ballot = self._deciding_ballot(instance_id, value)
         if ballot is None:
             raise InvariantError(
-                f"EA: node {node} commits instance {instance_id} without a quorum [{value!r}; durable "
+                f"instance-agreement: node {node} commits instance {instance_id} without a quorum [{value!r}; durable "
                 f"pre-accepts: {self.pre_accepts.get(instance_id)!r}, accepts: {self.accepts.get(instance_id)!r}, "
-                f"proposal: {self.initial_proposals.get(instance_id)!r}]"
+                f"proposal: {self.initial_proposals.get(instance_id)!r}]",
+                slots=[instance_id],
             )
         self.decided[instance_id] = value
         self.fast_commit_count += ballot == FAST_PATH_BALLOT
@@ -354,8 +378,9 @@ class EPaxosInvariants(PartialOrderInvariants):
         for other_ballot, proposed in self.proposed.get(instance_id, {}).items():
             if other_ballot > ballot and proposed != value:
                 raise InvariantError(
-                    f"EA: instance {instance_id} is decided, but ballot {other_ballot} proposes a different value "
-                    f"[{value!r}, {proposed!r}]"
+                    f"instance-agreement: instance {instance_id} is decided, but ballot {other_ballot} proposes a different value "
+                    f"[{value!r}, {proposed!r}]",
+                    slots=[instance_id],
                 )
         if value.is_noop:
             return
@@ -366,8 +391,9 @@ class EPaxosInvariants(PartialOrderInvariants):
                 other_deps = self.decided[other].deps
                 if other[1] > value.deps[other[0]] and instance_id[1] > other_deps[instance_id[0]]:
                     raise InvariantError(
-                        f"EV: instance {instance_id} and instance {other} interfere, and neither depends on the other "
-                        f"[{value!r}, {self.decided[other]!r}]"
+                        f"dependency-visibility: instance {instance_id} and instance {other} interfere, and neither depends on the other "
+                        f"[{value!r}, {self.decided[other]!r}]",
+                        slots=[instance_id, other],
                     )
         for key in access.reads | access.writes:
             self._by_key.setdefault(key, []).append(instance_id)
@@ -431,7 +457,8 @@ class EPaxosInvariants(PartialOrderInvariants):
         decided = self.commit_counts.get(request_id, 0)
         if execution_count > decided:
             raise InvariantError(
-                f"EX: node {node} executes a command more often than it is decided [{command!r}: {execution_count}, {decided}]"
+                f"execution-order: node {node} executes a command more often than it is decided "
+                f"[{command!r}: {execution_count}, {decided}]"
             )
 
     def _find_decisions(self, node: NodeId) -> None:

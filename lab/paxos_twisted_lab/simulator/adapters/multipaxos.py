@@ -118,15 +118,20 @@ class MultiPaxosInvariants(LogInvariants):
 
     def _check_round_owner(self, node: NodeId, rnd: Round) -> None:
         if rnd % ROUND_STRIDE != node:
-            raise InvariantError(f"ONE: node {node} uses round {rnd}, which belongs to another node")
+            raise InvariantError(
+                f"uniqueness: node {node} uses round {rnd}, which belongs to another node", rounds=[rnd]
+            )
         incarnation = self.views[node].incarnation
         if self.round_incarnations.setdefault(rnd, incarnation) != incarnation:
-            self.report_rule_breach(f"ONE: node {node} reuses round {rnd} after a restart")
+            self.report_rule_breach(f"uniqueness: node {node} reuses round {rnd} after a restart", rounds=[rnd])
 
     def _on_prepare(self, node: NodeId, prepare: Prepare) -> None:
         self._check_round_owner(node, prepare.crnd)
         if self.acceptor_views[node].durable_rnd < prepare.crnd:
-            self.report_rule_breach(f"PRO: node {node} prepares round {prepare.crnd} before persisting it")
+            self.report_rule_breach(
+                f"promise-integrity: node {node} prepares round {prepare.crnd} before persisting it",
+                rounds=[prepare.crnd],
+            )
         previous_slot = self.prepare_slots.get(prepare.crnd)
         if previous_slot is None or prepare.slot > previous_slot:
             self.prepare_slots[prepare.crnd] = prepare.slot
@@ -143,12 +148,16 @@ class MultiPaxosInvariants(LogInvariants):
         self._checked_runs.add(key)
         for value in split_run(values, count):
             if self.proposed.setdefault((slot, rnd), value) != value:
-                raise InvariantError(f"ONE: two values proposed in slot {slot}, round {rnd}")
+                raise InvariantError(
+                    f"uniqueness: two values proposed in slot {slot}, round {rnd}", slots=[slot], rounds=[rnd]
+                )
             self.check_validity(value, f"slot {slot}, round {rnd}")
             chosen = self.chosen.get(slot)
             if chosen is not None and chosen[0] < rnd and chosen[1] != value:
                 raise InvariantError(
-                    f"AGR: slot {slot} was chosen in round {chosen[0]}, but round {rnd} proposes a different value"
+                    f"agreement: slot {slot} was chosen in round {chosen[0]}, but round {rnd} proposes a different value",
+                    slots=[slot],
+                    rounds=[chosen[0], rnd],
                 )
             rounds = self._rounds_by_slot.setdefault(slot, [])
             if rnd not in rounds:
@@ -158,7 +167,10 @@ class MultiPaxosInvariants(LogInvariants):
     def _on_decided(self, node: NodeId, adu: Slot) -> None:
         while self._verified_adu < adu:
             if self._verified_adu + 1 not in self.chosen:
-                raise InvariantError(f"AGR: node {node} reports undecided slot {self._verified_adu + 1} as decided")
+                raise InvariantError(
+                    f"agreement: node {node} reports undecided slot {self._verified_adu + 1} as decided",
+                    slots=[self._verified_adu + 1],
+                )
             self._verified_adu += 1
 
     def _on_learn(self, node: NodeId, learn: Learn) -> None:
@@ -166,7 +178,9 @@ class MultiPaxosInvariants(LogInvariants):
         for slot in range(learn.slot, learn.slot + learn.count):
             if not voters.get((slot, rnd), 0) & bit:
                 self.report_rule_breach(
-                    f"PRO: node {node} reports a vote in slot {slot}, round {rnd}, that is not durable"
+                    f"promise-integrity: node {node} reports a vote in slot {slot}, round {rnd}, that is not durable",
+                    slots=[slot],
+                    rounds=[rnd],
                 )
 
     def _on_catch_up(self, node: NodeId, reply: CatchUpReply) -> None:
@@ -174,32 +188,51 @@ class MultiPaxosInvariants(LogInvariants):
             for slot, value in enumerate(split_run(reply.values, reply.count), reply.slot):
                 chosen = self.chosen.get(slot)
                 if chosen is None or chosen[1] != value:
-                    raise InvariantError(f"AGR: node {node} sends a catch-up value for slot {slot} that was not chosen")
+                    raise InvariantError(
+                        f"agreement: node {node} sends a catch-up value for slot {slot} that was not chosen",
+                        slots=[slot],
+                    )
 
     def _on_promise(self, node: NodeId, promise: Promise) -> None:
         view = self.acceptor_views[node]
         rnd = promise.rnd
         if view.durable_rnd < rnd:
-            self.report_rule_breach(f"PRO: node {node} promises round {rnd}, but has only persisted {view.durable_rnd}")
+            self.report_rule_breach(
+                f"promise-integrity: node {node} promises round {rnd}, but has only persisted {view.durable_rnd}",
+                rounds=[rnd],
+            )
         if promise.first > max(view.snapshot, view.applied) + 1:
             self.report_rule_breach(
-                f"PRO: node {node} has truncated below {promise.first} but applied only {view.applied}"
+                f"promise-integrity: node {node} has truncated below {promise.first} but applied only {view.applied}"
             )
         reported: dict[Slot, Round] = {}
         for vote in promise.votes:
             for slot, value in enumerate(split_run(vote.vval, vote.count), vote.slot):
                 if slot in reported:
-                    self.report_rule_breach(f"PRO: the promise of node {node} in round {rnd} lists slot {slot} twice")
+                    self.report_rule_breach(
+                        f"promise-integrity: the promise of node {node} in round {rnd} lists slot {slot} twice",
+                        slots=[slot],
+                        rounds=[rnd],
+                    )
                 reported[slot] = vote.vrnd
                 if not self.voters.get((slot, vote.vrnd), 0) >> node & 1:
-                    self.report_rule_breach(f"PRO: node {node} reports a vote for slot {slot} that is not durable")
+                    self.report_rule_breach(
+                        f"promise-integrity: node {node} reports a vote for slot {slot} that is not durable",
+                        slots=[slot],
+                    )
                 if self.proposed.get((slot, vote.vrnd)) != value:
-                    self.report_rule_breach(f"PRO: node {node} reports a wrong value in slot {slot}, round {vote.vrnd}")
+                    self.report_rule_breach(
+                        f"promise-integrity: node {node} reports a wrong value in slot {slot}, round {vote.vrnd}",
+                        slots=[slot],
+                        rounds=[vote.vrnd],
+                    )
         start = max(self.prepare_slots.get(rnd, 0), promise.first)
         for slot, vrnd in view.latest_vote_rounds.items():
             if start <= slot and vrnd < rnd and reported.get(slot, NO_ROUND) < vrnd:
                 self.report_rule_breach(
-                    f"PRO: node {node} promises round {rnd} but omits its vote for slot {slot}, round {vrnd}"
+                    f"promise-integrity: node {node} promises round {rnd} but omits its vote for slot {slot}, round {vrnd}",
+                    slots=[slot],
+                    rounds=[rnd, vrnd],
                 )
 
     # Log records
@@ -220,7 +253,10 @@ class MultiPaxosInvariants(LogInvariants):
 
     def _raise_round(self, node: NodeId, view: AcceptorView, rnd: Round) -> None:
         if rnd < view.durable_rnd:
-            self.report_rule_breach(f"PRO: the durable round of node {node} drops from {view.durable_rnd} to {rnd}")
+            self.report_rule_breach(
+                f"promise-integrity: the durable round of node {node} drops from {view.durable_rnd} to {rnd}",
+                rounds=[view.durable_rnd, rnd],
+            )
         view.durable_rnd = rnd
 
     def _on_vote(self, node: NodeId, view: AcceptorView, vote: VoteRecord) -> None:
@@ -230,7 +266,11 @@ class MultiPaxosInvariants(LogInvariants):
         for value in split_run(vote.values, vote.count):
             key = (slot, rnd)
             if self.proposed.get(key) != value:
-                raise InvariantError(f"VAL: node {node} votes in slot {slot}, round {rnd} for an unproposed value")
+                raise InvariantError(
+                    f"validity: node {node} votes in slot {slot}, round {rnd} for an unproposed value",
+                    slots=[slot],
+                    rounds=[rnd],
+                )
             old_mask = self.voters.get(key, 0)
             new_mask = old_mask | 1 << node
             if new_mask != old_mask:
@@ -245,14 +285,18 @@ class MultiPaxosInvariants(LogInvariants):
         chosen = self.chosen.get(slot)
         if chosen is not None and chosen[1] != value:
             raise InvariantError(
-                f"AGR: slot {slot} has one value chosen in round {chosen[0]} and another in round {rnd}"
+                f"agreement: slot {slot} has one value chosen in round {chosen[0]} and another in round {rnd}",
+                slots=[slot],
+                rounds=[chosen[0], rnd],
             )
         if chosen is None or rnd < chosen[0]:
             self.chosen[slot] = (rnd, value)
             for other_rnd in self._rounds_by_slot[slot]:
                 if other_rnd > rnd and self.proposed[slot, other_rnd] != value:
                     raise InvariantError(
-                        f"AGR: slot {slot} is chosen in round {rnd}, but round {other_rnd} proposed a different value"
+                        f"agreement: slot {slot} is chosen in round {rnd}, but round {other_rnd} proposed a different value",
+                        slots=[slot],
+                        rounds=[rnd, other_rnd],
                     )
 
     # Applied commands
@@ -262,10 +306,13 @@ class MultiPaxosInvariants(LogInvariants):
         chosen = self.chosen.get(slot)
         if chosen is None:
             raise InvariantError(
-                f"AGR: node {node} applies slot {slot}, for which no quorum has a durable vote in one round"
+                f"agreement: node {node} applies slot {slot}, for which no quorum has a durable vote in one round",
+                slots=[slot],
             )
         if chosen[1] != encode_command(command):
-            raise InvariantError(f"AGR: node {node} applies a command in slot {slot} that was not chosen")
+            raise InvariantError(
+                f"agreement: node {node} applies a command in slot {slot} that was not chosen", slots=[slot]
+            )
 
 
 class MultiPaxosAdapter(EngineAdapter[MultiPaxos, Settings]):
@@ -306,7 +353,7 @@ class MultiPaxosAdapter(EngineAdapter[MultiPaxos, Settings]):
     def generate_settings(self, rand: Callable[[], float]) -> Settings:
         """Randomize the window, election policy, heartbeat interval and thrifty mode."""
         alpha = (1, 3, 8, 64, 64, 1024)[int(rand() * 6)]
-        policy = "lab" if rand() < 0.12 else "sticky"
+        policy = "monarchical" if rand() < 0.12 else "sticky"
         heartbeat_ms = 50 + int(rand() * 50)
         return msgspec.structs.replace(
             SETTINGS, alpha=alpha, policy=policy, heartbeat_ms=heartbeat_ms, thrifty=heartbeat_ms % 4 > 0
@@ -318,7 +365,7 @@ class MultiPaxosAdapter(EngineAdapter[MultiPaxos, Settings]):
 
     def tolerates_corruption(self, settings: Settings) -> bool:
         """Return False for the monarchical policy, which cannot replace a leader that must abstain."""
-        return settings.policy != "lab"
+        return settings.policy != "monarchical"
 
 
 def get_invariants(cluster: "SimCluster") -> MultiPaxosInvariants:

@@ -1,4 +1,4 @@
-"""Invariants for replicas that agree only on the order of interfering commands. [rules 60, 73]
+"""Invariants for replicas that agree only on the order of interfering commands [rules 60, 73].
 
 The order in which commands are *first* executed, on any replica, is a valid serial order: the first replica to execute
 a command has already executed all of its interfering predecessors. The model applies commands in that order, and every
@@ -124,7 +124,7 @@ class PartialOrderInvariants(Invariants):
         """Check that applied commands have consecutive positions, a consistent order and correct results."""
         view = self.views[node]
         if slot != view.applied + 1:
-            raise InvariantError(f"ADU: node {node} applies position {slot} after {view.applied}")
+            raise InvariantError(f"apply-order: node {node} applies position {slot} after {view.applied}")
         for command, result in zip(commands, results, strict=True):
             if command is not None:
                 self._on_command(node, view, command, result)
@@ -149,7 +149,7 @@ class PartialOrderInvariants(Invariants):
         if execution_id in self.outcomes:
             if self.outcomes[execution_id] != result:
                 raise InvariantError(
-                    f"EQ: {command!r} returned {result!r} on node {node} but {self.outcomes[execution_id]!r} on "
+                    f"state-equality: {command!r} returned {result!r} on node {node} but {self.outcomes[execution_id]!r} on "
                     "another node"
                 )
             return
@@ -157,7 +157,7 @@ class PartialOrderInvariants(Invariants):
         try:
             self.model.check(len(self.model.results), command, result)
         except ModelError as error:
-            raise InvariantError(f"{error} (node {node})") from error
+            raise InvariantError(f"{error} (node {node})", slots=error.slots) from error
 
     def on_command(self, node: NodeId, command: Command[Any] | OpBatch[Any], execution_count: int) -> None:
         """Check that `node` may execute `command` this many times. Subclasses override this hook."""
@@ -189,20 +189,21 @@ class PartialOrderInvariants(Invariants):
                 writers.append(execution_id)
             elif writers[position] != execution_id:
                 raise InvariantError(
-                    f"EX: node {node} executes interfering commands in a different order than its peers "
+                    f"execution-order: node {node} executes interfering commands in a different order than its peers "
                     f"[{execution_id} is write {position} to {key!r}; on another replica, that is {writers[position]}]"
                 )
             view.write_counts[key] = position + 1
         if self._write_positions.setdefault(execution_id, positions) != positions:
             raise InvariantError(
-                f"EX: node {node} executes interfering commands in a different order than its peers "
-                f"[{execution_id} follows write counts {positions}; on another replica, {self._write_positions[execution_id]}]"
+                f"execution-order: node {node} executes interfering commands in a different order than its peers "
+                f"[{execution_id} follows write counts {positions}; "
+                f"on another replica, {self._write_positions[execution_id]}]"
             )
         if accesses_all:
             predecessor_hash = view.executed_hash if writes else view.writes_hash
             if self._predecessor_hashes.setdefault(execution_id, predecessor_hash) != predecessor_hash:
                 raise InvariantError(
-                    f"EX: node {node} executes a global command after a different set of commands [{execution_id}]"
+                    f"execution-order: node {node} executes a global command after a different set of commands [{execution_id}]"
                 )
         id_hash = int.from_bytes(blake2b(repr(execution_id).encode(), digest_size=12).digest(), "big")
         view.executed_hash += id_hash
@@ -218,7 +219,7 @@ class PartialOrderInvariants(Invariants):
         state_hash = blake2b(msgspec.msgpack.encode([[*table.items()] for table in tables])).hexdigest()
         if self._state_hashes.setdefault(view.executed_hash, state_hash) != state_hash:
             raise InvariantError(
-                f"EQ: the state of node {node} differs from that of a peer after the same {view.count} commands"
+                f"state-equality: the state of node {node} differs from that of a peer after the same {view.count} commands"
             )
         snapshot = ReplicaView()
         snapshot.copy_from(view)
@@ -241,14 +242,18 @@ class PartialOrderInvariants(Invariants):
         view = self.views[node]
         snapshot = self._snapshots.get((slot, digest))
         if snapshot is None:
-            raise InvariantError(f"ADU: node {node} installs a snapshot of position {slot} that was never taken")
+            raise InvariantError(
+                f"apply-order: node {node} installs a snapshot of position {slot} that was never taken"
+            )
         missing = [
             key
             for key, execution_count in view.execution_counts.items()
             if snapshot.execution_counts.get(key, 0) < execution_count
         ]
         if missing:
-            raise InvariantError(f"ADU: node {node} installs a snapshot without {missing[:3]}, which it has executed")
+            raise InvariantError(
+                f"apply-order: node {node} installs a snapshot without {missing[:3]}, which it has executed"
+            )
         view.copy_from(snapshot)
         if is_from_peer:
             view.installs += 1

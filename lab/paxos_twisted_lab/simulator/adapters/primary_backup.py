@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from paxos_twisted_lab.simulator.cluster import SimCluster
 
 SETTINGS = Settings(**{name: getattr(VIEW_SETTINGS, name) for name in VIEW_SETTINGS.__struct_fields__})
-"""The same simulation settings as for Multi-Paxos."""
+"""Simulation settings, copied from those for Multi-Paxos."""
 
 
 class ViewLogInvariants(MultiPaxosInvariants):
@@ -63,8 +63,9 @@ class ViewLogInvariants(MultiPaxosInvariants):
         view = self.acceptor_views[node]
         if snapshot.rnd < view.durable_rnd:
             self.report_rule_breach(
-                f"PRO: the view snapshot of node {node} lowers its promised round from {view.durable_rnd} "
-                f"to {snapshot.rnd}"
+                f"promise-integrity: the view snapshot of node {node} lowers its promised round from {view.durable_rnd} "
+                f"to {snapshot.rnd}",
+                rounds=[view.durable_rnd, snapshot.rnd],
             )
 
     def on_record(self, node: NodeId, record: Record) -> None:
@@ -171,43 +172,50 @@ class PrimaryBackupInvariants(LogInvariants):
             if later_views:  # The slot must have committed in a later view instead.
                 self.commit_views[slot] = later_views[0]
             elif self.is_safe:
-                raise InvariantError(f"AGR: the primary of view {view_number} starts without committed slot {slot}")
+                raise InvariantError(
+                    f"agreement: the primary of view {view_number} starts without committed slot {slot}", slots=[slot]
+                )
 
     def _record_view(self, view: View) -> None:
         existing = self.known_views.setdefault(view.number, view)
         if existing != view:
-            raise InvariantError(f"ONE: two different views have number {view.number} [{existing!r}, {view!r}]")
+            raise InvariantError(f"uniqueness: two different views have number {view.number} [{existing!r}, {view!r}]")
 
     def _check_primary(self, node: NodeId, view_number: ViewNumber) -> None:
         view = self.known_views.get(view_number)
         if view is not None and view.primary != node:
             raise InvariantError(
-                f"ONE: node {node} acts as the primary of view {view_number}, but that view is {view!r}"
+                f"uniqueness: node {node} acts as the primary of view {view_number}, but that view is {view!r}"
             )
         incarnation = self.views[node].incarnation
         if self.primary_incarnations.setdefault(view_number, incarnation) != incarnation:
-            raise InvariantError(f"ONE: node {node} serves in view {view_number} again after a restart")
+            raise InvariantError(f"uniqueness: node {node} serves in view {view_number} again after a restart")
 
     def _record_assignment(self, node: NodeId, slot: Slot, view_number: ViewNumber, body: bytes, count: int) -> None:
         for value in split_run(body, count):
             if self.assigned.setdefault((slot, view_number), value) != value:
-                raise InvariantError(f"ONE: node {node} assigns two commands to slot {slot} in view {view_number}")
+                raise InvariantError(
+                    f"uniqueness: node {node} assigns two commands to slot {slot} in view {view_number}", slots=[slot]
+                )
             self.check_validity(value, f"slot {slot}, view {view_number}")
             is_decided = self.is_safe and slot < len(self.commit_views) and self.commit_views[slot] < view_number
             if is_decided and encode_command(self.commands[slot]) != value:
-                raise InvariantError(f"AGR: node {node} assigns a different command to committed slot {slot}")
+                raise InvariantError(
+                    f"agreement: node {node} assigns a different command to committed slot {slot}", slots=[slot]
+                )
             slot += 1
 
     def _on_ack(self, node: NodeId, ack: Ack) -> None:
         if self.durable_view_numbers[node] < ack.view_number:
             self.report_rule_breach(
-                f"PRO: node {node} acknowledges in view {ack.view_number}, but has only persisted view "
+                f"promise-integrity: node {node} acknowledges in view {ack.view_number}, but has only persisted view "
                 f"{self.durable_view_numbers[node]}"
             )
         for slot in range(len(self.commands), ack.slot + 1):
             if (slot, ack.view_number) not in self.stored[node] and not self._is_committed_after_reconfiguration(slot):
                 self.report_rule_breach(
-                    f"PRO: node {node} acknowledges slot {slot} of view {ack.view_number}, which is not durable"
+                    f"promise-integrity: node {node} acknowledges slot {slot} of view {ack.view_number}, which is not durable",
+                    slots=[slot],
                 )
 
     def _is_committed_after_reconfiguration(self, slot: Slot) -> bool:
@@ -228,7 +236,7 @@ class PrimaryBackupInvariants(LogInvariants):
             case AppendRecord():
                 if record.view_number != self.durable_view_numbers[node]:
                     self.report_rule_breach(
-                        f"PRO: node {node} stores an entry of view {record.view_number} while in view "
+                        f"promise-integrity: node {node} stores an entry of view {record.view_number} while in view "
                         f"{self.durable_view_numbers[node]}"
                     )
                 view = self.known_views[record.view_number]
@@ -237,14 +245,16 @@ class PrimaryBackupInvariants(LogInvariants):
                 for slot, value in enumerate(split_run(record.values, record.count), record.slot):
                     if self.assigned.get((slot, record.view_number)) != value:
                         raise InvariantError(
-                            f"VAL: node {node} stores a command in slot {slot} that no primary assigned"
+                            f"validity: node {node} stores a command in slot {slot} that no primary assigned",
+                            slots=[slot],
                         )
                     self.stored[node].add((slot, record.view_number))
             case ViewEnteredRecord():
                 if record.view_number < self.durable_view_numbers[node]:
                     self.report_rule_breach(
-                        f"PRO: the durable view of node {node} drops from {self.durable_view_numbers[node]} to "
-                        f"{record.view_number}"
+                        f"promise-integrity: the durable view of node {node} drops from {self.durable_view_numbers[node]} to "
+                        f"{record.view_number}",
+                        rounds=[self.durable_view_numbers[node], record.view_number],
                     )
                 if record.members:  # Only the view number survives from a corrupt record.
                     self._record_view(View(record.view_number, record.members, record.nonce))
@@ -283,7 +293,7 @@ class PrimaryBackupInvariants(LogInvariants):
         """Check that all members of some view durably store the command."""
         value = encode_command(command)
         lowest = self.commit_views[-1] if self.commit_views else 0
-        error_message = f"AGR: node {node} applies slot {slot}, which is not durable on all members of any view"
+        error_message = f"agreement: node {node} applies slot {slot}, which is not durable on all members of any view"
         committed: list[ViewNumber] = []
         for view_number, view in sorted(self.known_views.items()):
             if (
@@ -298,13 +308,11 @@ class PrimaryBackupInvariants(LogInvariants):
                 number for number, stop in self.inherited_stops.items() if number > view_number and stop <= slot
             ]
             if later_views:
-                error_message = (
-                    f"AGR: slot {slot} is committed in view {view_number}, but view {later_views[0]} started without it"
-                )
+                error_message = f"agreement: slot {slot} is committed in view {view_number}, but view {later_views[0]} started without it"
             else:
                 committed.append(view_number)
         if self.is_safe and not committed:
-            raise InvariantError(error_message)
+            raise InvariantError(error_message, slots=[slot])
         self.commit_views.append(committed[0] if committed else 0)
         self._alternative_commit_views.append(committed[1:])
 
@@ -345,7 +353,7 @@ class PrimaryBackupAdapter(EngineAdapter[PrimaryBackup, Settings]):
         """Summarize the replica's role, view and log positions."""
         return (
             f"{engine.role} follows {engine.leader} view {engine.view.number} {engine.view.members} "
-            f"entered {engine.entered_view.number} adu {engine.adu} log end {engine.log.end_position}"
+            f"entered {engine.entered_view.number} adu {engine.adu} log end {engine.log.end}"
         )
 
     def retained_bytes(self, engine: PrimaryBackup) -> tuple[int, int]:

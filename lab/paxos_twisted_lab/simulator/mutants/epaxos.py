@@ -1,4 +1,4 @@
-"""EPaxos mutants that each break one rule, including the known defects of the original protocol. [rule 79]"""
+"""EPaxos mutants that each break one rule, including the known defects of the original protocol [rule 79]."""
 
 from functools import partial
 from typing import Any
@@ -49,8 +49,8 @@ def _send_early(patch: Any, message_type: Any) -> None:
     patch(EPaxosOutbox, "send_after", mutated)
 
 
-@epaxos("epaxos-answer-before-durable", "A PreAcceptReply is sent only after the vote is durable.")
-def _answer_before_durable(patch: Any) -> None:
+@epaxos("epaxos-preaccept-reply-before-durable", "A PreAcceptReply is sent only after the vote is durable.")
+def _preaccept_reply_before_durable(patch: Any) -> None:
     _send_early(patch, PreAcceptReply)
 
 
@@ -62,7 +62,7 @@ def _vote_before_durable(patch: Any) -> None:
 @epaxos(
     "epaxos-ballot-before-durable",
     "A PrepareReply is sent only after the ballot is durable.",
-    stress="limp",
+    stress="partial broadcast",
     consequence="A replica replies to a Prepare before persisting the ballot, so a crash would erase its promise.",
 )
 def _ballot_before_durable(patch: Any) -> None:
@@ -82,7 +82,7 @@ def _own_vote_before_durable(patch: Any) -> None:
     "epaxos-instance-reused",
     "A command leader persists an instance before announcing it, so that its slot is never reused.",
     5,
-    scenario="owner-restart-slot",
+    scenario="command-leader-restart",
 )
 def _instance_reused(patch: Any) -> None:
     _send_early(patch, PreAccept)
@@ -120,8 +120,8 @@ def _fast_quorum_too_small(patch: Any) -> None:
     patch(proposal, "fast_quorum", lambda n: n // 2 + 1)
 
 
-@epaxos("epaxos-any-answers", "The fast path requires replies that match the initial proposal.")
-def _any_answers(patch: Any) -> None:
+@epaxos("epaxos-fast-path-ignores-deps", "The fast path requires replies that match the initial proposal.")
+def _fast_path_ignores_deps(patch: Any) -> None:
     next_step = Proposal.next_step
 
     def mutated(self: Proposal, now_ms: int) -> ProposalStep:
@@ -189,7 +189,7 @@ def _preaccept_after_ballot(patch: Any) -> None:
     patch(Acceptor, "handle_pre_accept", mutated)
 
 
-@epaxos("epaxos-accept-below-ballot", "An acceptor never votes below the ballot that it has joined.", 80, "limp")
+@epaxos("epaxos-accept-below-ballot", "An acceptor never votes below the ballot that it has joined.", 80, "partial broadcast")
 def _accept_below_ballot(patch: Any) -> None:
     handle = Acceptor.handle_accept
 
@@ -202,13 +202,13 @@ def _accept_below_ballot(patch: Any) -> None:
 
 
 @epaxos(
-    "epaxos-silent-peer-blocks",
+    "epaxos-no-thrifty-fallback",
     "If a selected replica does not reply, the request is sent to all replicas.",
     5,
     scenario="power-cut-elsewhere",
     consequence="Commands wait for an unresponsive replica, although a quorum is available without it.",
 )
-def _silent_peer_blocks(patch: Any) -> None:
+def _no_thrifty_fallback(patch: Any) -> None:
     patch(CommandLeader, "_retransmit_to_all", lambda self, proposal: None)
     patch(Proposal, "next_step", _without_timeout(Proposal.next_step))
 
@@ -247,10 +247,8 @@ def _one_ballot_variable(patch: Any) -> None:
     patch(Acceptor, "handle_prepare", mutated)
 
 
-@epaxos(
-    "epaxos-initial-deps-forgotten", "Recovery counts only pre-accepts that match the initial proposal.", 200, "limp"
-)
-def _initial_deps_forgotten(patch: Any) -> None:
+@epaxos("epaxos-initial-deps-ignored", "Recovery counts only pre-accepts that match the initial proposal.", 200, "partial broadcast")
+def _initial_deps_ignored(patch: Any) -> None:
     handle = Acceptor.handle_prepare
 
     def mutated(self: Acceptor, message: Prepare) -> Any:
@@ -262,8 +260,8 @@ def _initial_deps_forgotten(patch: Any) -> None:
     patch(Acceptor, "handle_prepare", mutated)
 
 
-@epaxos("epaxos-nothing-validated", "Recovery validates a possible fast-path commit against conflicts.", 200, "limp")
-def _nothing_validated(patch: Any) -> None:
+@epaxos("epaxos-validation-skipped", "Recovery validates a possible fast-path commit against conflicts.", 200, "partial broadcast")
+def _validation_skipped(patch: Any) -> None:
     on_reply = Recovery.on_validate_reply
 
     def mutated(self: Recovery, reply: Any) -> bool:
@@ -291,7 +289,7 @@ def _waiting_skipped(patch: Any) -> None:
 @epaxos(
     "epaxos-noop-whenever-possible",
     "Recovery preserves a value that may have committed on the fast path.",
-    stress="limp",
+    stress="partial broadcast",
 )
 def _noop_whenever_possible(patch: Any) -> None:
     evaluate = Recovery._evaluate_prepare_quorum
@@ -307,7 +305,7 @@ def _noop_whenever_possible(patch: Any) -> None:
 @epaxos(
     "epaxos-any-vote-recovered",
     "Recovery adopts the vote with the highest ballot.",
-    stress="limp",
+    stress="partial broadcast",
     consequence="Votes are reported without their ballots, so a recovery cannot identify the latest one.",
 )
 def _any_vote_recovered(patch: Any) -> None:
@@ -330,8 +328,8 @@ def _noop_loses_commands(patch: Any) -> None:
     patch(CommandLeader, "repropose", lambda self, instance: None)
 
 
-@epaxos("epaxos-restart-forgets", "A restart restores all pre-accept and accept votes.", stress="crashes")
-def _restart_forgets(patch: Any) -> None:
+@epaxos("epaxos-restart-loses-votes", "A restart restores all pre-accept and accept votes.", stress="crashes")
+def _restart_loses_votes(patch: Any) -> None:
     restore = replica.restore  # type: ignore[attr-defined]
 
     def mutated(acceptor: Any, entries: Any, engine_state: Any) -> Any:
@@ -345,19 +343,22 @@ def _restart_forgets(patch: Any) -> None:
 
 
 @epaxos(
-    "epaxos-rotten-answer-is-no-answer",
+    "epaxos-corrupt-vote-ignored",
     "A replica with corrupt votes abstains.",
-    stress="rot",
+    stress="corruption",
     consequence="A replica loses one of its own instances and reuses the slot for a different command.",
 )
-def _rotten_answer_is_no_answer(patch: Any) -> None:
+def _corrupt_vote_ignored(patch: Any) -> None:
     patch(replica, "count_lost_votes", lambda lost, snapshot, applied, n: 0)
 
 
 @epaxos(
-    "epaxos-speaks-too-soon", "A replica abstains until all replicas have executed the affected instances.", 200, "rot"
+    "epaxos-abstention-ends-early",
+    "A replica abstains until all replicas have executed the affected instances.",
+    200,
+    "corruption",
 )
-def _speaks_too_soon(patch: Any) -> None:
+def _abstention_ends_early(patch: Any) -> None:
     patch(RecoveringState, "target", property(lambda self: (-1,) * (len(self._peers) + 1)))
 
 
@@ -377,8 +378,8 @@ def _clients_unordered(patch: Any) -> None:
     patch(interference, "_to_access_set", mutated)
 
 
-@epaxos("epaxos-reads-alone", "A read interferes with the writes of its keys.")
-def _reads_alone(patch: Any) -> None:
+@epaxos("epaxos-reads-unordered", "A read interferes with the writes of its keys.")
+def _reads_unordered(patch: Any) -> None:
     to_access_set = interference._to_access_set
 
     def mutated(client: int, footprint: Any) -> AccessSet:
@@ -414,8 +415,8 @@ def _components_unsorted(patch: Any) -> None:
     patch(execution, "_execution_key", lambda instance: 0)
 
 
-@epaxos("epaxos-series-apart", "An operation batch and its padding slots stay in one instance.", 300, "series")
-def _series_apart(patch: Any) -> None:
+@epaxos("epaxos-batch-split", "An operation batch and its padding slots stay in one instance.", 300, "batches")
+def _batch_split(patch: Any) -> None:
     def mutated(batch: Batch, accesses: list[AccessSet]) -> list[proposal_queue.QueueEntry]:
         return [
             proposal_queue.QueueEntry(*pair) for pair in zip(split_run(batch.body, batch.count), accesses, strict=True)

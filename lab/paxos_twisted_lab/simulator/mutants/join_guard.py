@@ -11,13 +11,13 @@ from paxos_twisted_lab.simulator.mutation import mutant
 
 
 @mutant(
-    "another-disk-welcome",
+    "replaced-disk-admitted",
     "A node that returns with a different or outdated data directory is rejected.",
     60,
-    "forgetful disks",
+    "state loss",
     consequence="The node with the replaced disk is never fenced, so it waits forever.",
 )
-def _another_disk_welcome(patch: Any) -> None:
+def _replaced_disk_admitted(patch: Any) -> None:
     """Let peers accept a node that has lost its votes to an empty or outdated disk."""
 
     def mutated(self: JoinGuard, peer: PeerJoinState, handshake: JoinHandshake) -> None:
@@ -30,9 +30,11 @@ def _another_disk_welcome(patch: Any) -> None:
 
 
 @mutant(
-    "majority-begins", "A new cluster bootstraps only when all initial members are present.", scenario="two-lost-disks"
+    "majority-bootstraps",
+    "A new cluster bootstraps only when all initial members are present.",
+    scenario="two-lost-disks",
 )
-def _majority_begins(patch: Any) -> None:
+def _majority_bootstraps(patch: Any) -> None:
     """Let a majority of nodes with empty disks bootstrap a new cluster without the rest."""
 
     def mutated(self: JoinGuard) -> None:
@@ -46,12 +48,12 @@ def _majority_begins(patch: Any) -> None:
 
 
 @mutant(
-    "begins-before-all-have-noted",
+    "bootstrap-before-durable",
     "A new cluster bootstraps only when all nodes have persisted the same initial members.",
     400,
-    scenario="lost-while-beginning",
+    scenario="disk-loss-during-bootstrap",
 )
-def _begins_before_all_have_noted(patch: Any) -> None:
+def _bootstrap_before_durable(patch: Any) -> None:
     """Bootstrap before every node has persisted the initial members' storage IDs."""
 
     def mutated(self: JoinGuard) -> None:
@@ -71,11 +73,11 @@ def _begins_before_all_have_noted(patch: Any) -> None:
 
 
 @mutant(
-    "copy-takes-part-at-once",
+    "disk-copy-unverified",
     "A copied data directory participates only after all peers have confirmed it.",
-    scenario="copy-and-who-was-away",
+    scenario="stale-copy-without-witness",
 )
-def _copy_takes_part_at_once(patch: Any) -> None:
+def _disk_copy_unverified(patch: Any) -> None:
     """Start from a disk copy, which may lack recent votes, without checking with all peers."""
     init = JoinGuard.__init__
 
@@ -86,21 +88,21 @@ def _copy_takes_part_at_once(patch: Any) -> None:
 
 
 @mutant(
-    "one-word-for-everybody",
+    "single-confirmation-admits",
     "One member's confirmation is enough only for a node that has never participated.",
-    scenario="copy-and-who-was-away",
+    scenario="stale-copy-without-witness",
 )
-def _one_word_for_everybody(patch: Any) -> None:
+def _single_confirmation_admits(patch: Any) -> None:
     """Let a single peer admit an outdated disk copy, even a peer that was offline."""
     patch(JoinGuard, "_has_never_participated", lambda self: True)
 
 
 @mutant(
-    "refusal-not-written-down",
+    "fence-not-persisted",
     "A fenced node persists the fact that it is fenced.",
-    scenario="refused-for-good",
+    scenario="fencing-survives-restart",
 )
-def _refusal_not_written_down(patch: Any) -> None:
+def _fence_not_persisted(patch: Any) -> None:
     """Let a node with an outdated disk copy clear its fence by restarting."""
     save = JoinGuard._save
 
@@ -111,12 +113,12 @@ def _refusal_not_written_down(patch: Any) -> None:
 
 
 @mutant(
-    "only-records-are-counted",
+    "incarnations-unchecked",
     "A returning peer must have its full incarnation history, not just enough records.",
-    scenario="young-copy",
+    scenario="recent-copy",
     consequence="The outdated copy is admitted and participates, although it has lost its latest votes.",
 )
-def _only_records_are_counted(patch: Any) -> None:
+def _incarnations_unchecked(patch: Any) -> None:
     """Check a returning node's record count but not its incarnation history."""
 
     def mutated(watermark: PeerWatermark | None, peer: JoinHandshake) -> str:

@@ -26,18 +26,18 @@ from paxos_twisted_lab.simulator.node import SimNode
 
 
 @mutant(
-    "epaxos-behind-a-seal",
+    "epaxos-apply-after-reconfiguration",
     "EPaxos executes nothing after a reconfiguration command.",
     scenario="members-change-epaxos",
     engine="epaxos",
 )
 @mutant(
-    "behind-a-seal",
+    "apply-after-reconfiguration",
     "Commands decided after a reconfiguration command are discarded.",
     scenario="lost-disk-replaced-multipaxos",
     consequence="A node applies commands after the reconfiguration. They conflict with its state, and it stops.",
 )
-def _behind_a_seal(patch: Any) -> None:
+def _apply_after_reconfiguration(patch: Any) -> None:
     """Keep applying commands after the reconfiguration command that ends the log."""
     on_reconfigured = SimNode.on_reconfigured
 
@@ -51,13 +51,13 @@ def _behind_a_seal(patch: Any) -> None:
 
 
 @mutant(
-    "seal-ends-no-run",
+    "mid-run-reconfiguration-ignored",
     "A reconfiguration command ends the log even in the middle of a decided run.",
     200,
     scenario="members-change-multipaxos",
     consequence="One node applies commands after the reconfiguration while others do not, so their states diverge.",
 )
-def _seal_ends_no_run(patch: Any) -> None:
+def _mid_run_reconfiguration_ignored(patch: Any) -> None:
     """Apply the rest of the current run after the reconfiguration command that ends the log."""
     apply = ReplicatedState.apply
 
@@ -73,12 +73,12 @@ def _seal_ends_no_run(patch: Any) -> None:
 
 
 @mutant(
-    "epaxos-second-seal",
+    "epaxos-second-reconfiguration",
     "Of two concurrent reconfigurations, only the first takes effect, even on the proposer of the second.",
     scenario="two-operators-epaxos",
     engine="epaxos",
 )
-def _epaxos_second_seal(patch: Any) -> None:
+def _epaxos_second_reconfiguration(patch: Any) -> None:
     propose, on_reconfigured = Driver.propose_reconfiguration, SimNode.on_reconfigured
     proposed_members: dict[Driver | None, tuple[MemberInfo, ...]] = {}
 
@@ -98,8 +98,12 @@ def _epaxos_second_seal(patch: Any) -> None:
     patch(SimNode, "on_reconfigured", mutated)
 
 
-@mutant("new-set-seals", "A reconfiguration needs a majority of the old members.", scenario="leavers-erased-multipaxos")
-def _new_set_seals(patch: Any) -> None:
+@mutant(
+    "reconfiguration-uses-new-quorum",
+    "A reconfiguration needs a majority of the old members.",
+    scenario="removed-members-erased-multipaxos",
+)
+def _reconfiguration_uses_new_quorum(patch: Any) -> None:
     """Decide a change from three members to one with the new quorum of a single vote."""
     propose = Driver.propose_reconfiguration
 
@@ -139,23 +143,23 @@ def _learner_votes(patch: Any) -> None:
 
 
 @mutant(
-    "members-not-kept",
+    "members-not-persisted",
     "The membership is stored in the data directory.",
     scenario="shrink-and-grow",
     consequence="Two of three members are running, but they still assume five members, so nothing is decided.",
 )
-def _members_not_kept(patch: Any) -> None:
+def _members_not_persisted(patch: Any) -> None:
     """Read the membership from the configuration file after the cluster has shrunk from five nodes to three."""
     patch(epochs, "metadata_for_epoch", lambda *args: msgspec.structs.replace(metadata_for_epoch(*args), members=()))
 
 
 @mutant(
-    "epaxos-old-index-stays",
+    "epaxos-old-index-retained",
     "A new epoch discards the previous engine's snapshot state.",
     scenario="lost-disk-replaced-epaxos",
     engine="epaxos",
 )
-def _epaxos_old_index_stays(patch: Any) -> None:
+def _epaxos_old_index_retained(patch: Any) -> None:
     engine_states: dict[object, bytes] = {}
     on_reconfigured, install = SimNode.on_reconfigured, ReplicatedState.install_from
 
@@ -191,13 +195,13 @@ def _epochs_mixed(patch: Any) -> None:
 
 
 @mutant(
-    "epaxos-seal-out-of-order",
+    "epaxos-reconfiguration-unordered",
     "In EPaxos, a reconfiguration interferes with every command, so all replicas stop in the same state.",
     60,
     scenario="members-change-epaxos",
     engine="epaxos",
 )
-def _epaxos_seal_out_of_order(patch: Any) -> None:
+def _epaxos_reconfiguration_unordered(patch: Any) -> None:
     patch(interference, "FULL_ACCESS", interference.EMPTY_ACCESS)
 
 
@@ -252,15 +256,18 @@ def _disable_transition_records(patch: Any) -> None:
 
 
 @mutant(
-    "epaxos-old-votes-stay", "An epoch begins without instances.", scenario="lost-disk-replaced-epaxos", engine="epaxos"
+    "epaxos-old-votes-retained",
+    "An epoch begins without instances.",
+    scenario="lost-disk-replaced-epaxos",
+    engine="epaxos",
 )
 @mutant(
-    "old-votes-stay",
+    "old-votes-retained",
     "An epoch begins without votes.",
     scenario="lost-disk-replaced-multipaxos",
     consequence="A node reports votes from the old epoch in the new one, which could revive discarded commands.",
 )
-def _old_votes_stay(patch: Any) -> None:
+def _old_votes_retained(patch: Any) -> None:
     """Keep the old log's votes when a membership change starts a new log."""
     patch(TruncationIndex, "clear", lambda self, last: None)
 
@@ -301,13 +308,13 @@ def _all_skip_phase1(patch: Any) -> None:
 
 
 @mutant(
-    "pb-first-view-of-all",
+    "pb-first-view-mismatch",
     "All nodes derive the same first view, even those that missed the reconfiguration.",
     200,
-    scenario="first-primary-falls",
+    scenario="initial-primary-crash",
     engine="primary-backup",
 )
-def _first_view_of_all(patch: Any) -> None:
+def _first_view_mismatch(patch: Any) -> None:
     """Let a node outside the first view assume that it is a member of that view."""
     init = PaxosViewService.__init__
 
@@ -320,19 +327,19 @@ def _first_view_of_all(patch: Any) -> None:
 
 
 @mutant(
-    "pb-first-view-again",
+    "pb-first-view-reused",
     "The first primary of an epoch needs a new view after a restart.",
-    scenario="first-primary-falls",
+    scenario="initial-primary-crash",
     engine="primary-backup",
 )
 @mutant(
-    "first-round-again",
+    "first-round-reused",
     "The first leader of an epoch needs phase 1 after a restart.",
     60,
-    scenario="first-leader-falls",
+    scenario="initial-leader-crash",
     consequence="The leader has lost its earlier proposals and reuses the same round.",
 )
-def _first_round_again(patch: Any) -> None:
+def _first_round_reused(patch: Any) -> None:
     """Let the first leader after a membership change skip phase 1 again on every restart."""
     start = SimNode.start
 
@@ -356,23 +363,23 @@ def _sessions_end_with_epoch(patch: Any) -> None:
 
 
 @mutant(
-    "leaves-at-once",
+    "removed-node-erased-early",
     "A removed node is erased only when a majority of the new members has the state.",
-    scenario="leavers-erased-multipaxos",
+    scenario="removed-members-erased-multipaxos",
     consequence="The only disks with the latest acknowledged commands are erased, and the new member waits forever.",
 )
-def _leaves_at_once(patch: Any) -> None:
+def _removed_node_erased_early(patch: Any) -> None:
     """Erase the removed nodes as soon as the change is decided, before the new members have the state."""
     patch(membership, "has_quorum_joined", lambda members, joined: True)
 
 
 @mutant(
-    "leaver-keeps-nothing",
+    "removed-node-discards-state",
     "A removed node retains the state for the new members.",
-    scenario="leavers-erased-multipaxos",
+    scenario="removed-members-erased-multipaxos",
     consequence="The new members begin without the old state, and decide the first slots a second time.",
 )
-def _leaver_keeps_nothing(patch: Any) -> None:
+def _removed_node_discards_state(patch: Any) -> None:
     """Make a removed node discard its state before the new members have fetched it."""
     _disable_transition_records(patch)
     enter = SimDisk.enter_epoch
@@ -384,12 +391,12 @@ def _leaver_keeps_nothing(patch: Any) -> None:
 
 
 @mutant(
-    "id-is-enough",
+    "storage-id-unchecked",
     "A reconfiguration admits a specific data directory, not just a node ID.",
     scenario="same-id-other-disk",
     consequence="A node has joined with a data directory that no reconfiguration admitted.",
 )
-def _id_is_enough(patch: Any) -> None:
+def _storage_id_unchecked(patch: Any) -> None:
     """Admit any data directory that has the right node ID."""
     poll = SimEpochManager.poll
 
@@ -404,12 +411,12 @@ def _id_is_enough(patch: Any) -> None:
 
 
 @mutant(
-    "removed-node-stays",
+    "removed-node-participates",
     "A node that a reconfiguration removes stops participating.",
     scenario="shrink-and-grow",
     consequence="A removed node continues to act as a member.",
 )
-def _removed_node_stays(patch: Any) -> None:
+def _removed_node_participates(patch: Any) -> None:
     """Skip the check that a node is still a member after a reconfiguration."""
 
     def mutated(*args: Any) -> NodeMetadata:
@@ -430,12 +437,12 @@ def _newer_epoch_ignored(patch: Any) -> None:
 
 
 @mutant(
-    "new-at-once",
+    "new-format-used-early",
     "An upgraded node uses the old format until the upgrade is finalized.",
     scenario="versions-change-multipaxos",
     consequence="The upgraded node replays its log and computes different balances, so the replicas diverge.",
 )
-def _new_at_once(patch: Any) -> None:
+def _new_format_used_early(patch: Any) -> None:
     """Use the new bank version's accounting rules before the cluster has finalized the upgrade."""
 
     def mutated(self: SimNode) -> Application:
@@ -447,12 +454,12 @@ def _new_at_once(patch: Any) -> None:
 
 
 @mutant(
-    "old-version-goes-on",
+    "unknown-format-ignored",
     "A node stops when the cluster switches to a format that it does not support.",
     scenario="versions-change-multipaxos",
     consequence="The node with the old version computes a different balance, so the replicas diverge.",
 )
-def _old_version_goes_on(patch: Any) -> None:
+def _unknown_format_ignored(patch: Any) -> None:
     """Keep using the old bank version's accounting rules after the cluster has finalized the upgrade."""
     start = SimNode.start
 

@@ -92,8 +92,8 @@ def _round_reused(patch: Any) -> None:
     patch(Acceptor, "handle_prepare", mutated_prepare)
 
 
-@mutant("restart-forgets-promise", "A restart restores the promised round.", stress="crashes")
-def _restart_forgets_promise(patch: Any) -> None:
+@mutant("restart-loses-promise", "A restart restores the promised round.", stress="crashes")
+def _restart_loses_promise(patch: Any) -> None:
     """Discard a node's promises when it restarts."""
 
     def mutated(node: NodeId, entries: Sequence[Any], *rest: Any) -> Any:
@@ -102,8 +102,8 @@ def _restart_forgets_promise(patch: Any) -> None:
     patch(replica, "restore", mutated)
 
 
-@mutant("restart-forgets-votes", "A restart restores the acceptor's votes.", stress="crashes")
-def _restart_forgets_votes(patch: Any) -> None:
+@mutant("restart-loses-votes", "A restart restores the acceptor's votes.", stress="crashes")
+def _restart_loses_votes(patch: Any) -> None:
     """Discard a node's votes when it restarts."""
 
     def mutated(node: NodeId, entries: Sequence[Any], *rest: Any) -> Any:
@@ -113,8 +113,8 @@ def _restart_forgets_votes(patch: Any) -> None:
     patch(replica, "restore", mutated)
 
 
-@mutant("rotten-vote-is-no-vote", "An acceptor abstains on slots whose votes are corrupt.", 200, "rot")
-def _rotten_vote_is_no_vote(patch: Any) -> None:
+@mutant("corrupt-vote-ignored", "An acceptor abstains on slots whose votes are corrupt.", 200, "corruption")
+def _corrupt_vote_ignored(patch: Any) -> None:
     """Skip corrupt log records as if they had never been written."""
 
     def mutated(node: NodeId, entries: Any, lost: Any, *rest: Any) -> Any:
@@ -214,13 +214,13 @@ def _patch_vote_selection(patch: Any, is_preferred: Callable[[int, int], bool]) 
     patch(Proposer, "_merge_vote", mutated)
 
 
-@mutant("any-vrnd", "Phase 1 adopts the vote with the highest round, not an arbitrary one.", 80, "limp")
+@mutant("any-vrnd", "Phase 1 adopts the vote with the highest round, not an arbitrary one.", 80, "partial broadcast")
 def _any_vrnd(patch: Any) -> None:
     """Make a new leader adopt the last vote that it receives for each slot."""
     _patch_vote_selection(patch, lambda new, old: True)
 
 
-@mutant("lowest-vrnd", "Phase 1 adopts the vote with the highest round, not the lowest.", 80, "limp")
+@mutant("lowest-vrnd", "Phase 1 adopts the vote with the highest round, not the lowest.", 80, "partial broadcast")
 def _lowest_vrnd(patch: Any) -> None:
     """Make a new leader adopt the vote with the lowest round for each slot."""
     _patch_vote_selection(patch, lambda new, old: new < old)
@@ -237,7 +237,7 @@ def _promise_of_any_round(patch: Any) -> None:
     patch(Proposer, "handle_promise", mutated)
 
 
-@mutant("phase1-minority", "Phase 1 needs a majority.", 60, "limp")
+@mutant("phase1-minority", "Phase 1 needs a majority.", 60, "partial broadcast")
 def _phase1_minority(patch: Any) -> None:
     """Complete phase 1 with one promise less than a quorum."""
     init = Proposer.__init__
@@ -259,7 +259,7 @@ def _phase1_binds_nothing(patch: Any) -> None:
     "no-noops",
     "Gaps below the highest bound slot are filled with no-ops.",
     5,
-    scenario="pipelined-hole",
+    scenario="pipelined-gap",
     consequence="The gap is never filled, so no later slot can be applied and clients wait forever.",
 )
 def _no_noops(patch: Any) -> None:
@@ -278,19 +278,19 @@ def _new_commands_too_low(patch: Any) -> None:
     def mutated(self: Proposer, promise: Promise) -> list[Accept] | None:
         accepts = handle(self, promise)
         if accepts is not None:
-            self._next = self.adu + 1
+            self._next_slot = self.adu + 1
         return accepts
 
     patch(Proposer, "handle_promise", mutated)
 
 
 @mutant(
-    "bound-bytes-forgotten",
+    "bound-bytes-uncounted",
     "Slots bound by phase 1 count toward the window, so that all undecided votes fit in one promise.",
     stress="frames",
     consequence="The undecided votes no longer fit in one message, so the cluster cannot make progress.",
 )
-def _bound_bytes_forgotten(patch: Any) -> None:
+def _bound_bytes_uncounted(patch: Any) -> None:
     """Let each new leader add a full window to the undecided votes that a promise must list."""
     take_commands = Proposer._take_commands
 
@@ -360,8 +360,8 @@ def _learner_counts_twice(patch: Any) -> None:
     patch(Tally, "__init__", mutated)
 
 
-@mutant("catch-up-tells-votes", "Catch-up sends only decided values, never undecided votes.", 60)
-def _catch_up_tells_votes(patch: Any) -> None:
+@mutant("catch-up-sends-votes", "Catch-up sends only decided values, never undecided votes.", 60)
+def _catch_up_sends_votes(patch: Any) -> None:
     """Send undecided votes to a lagging node as if they were decided."""
     on_request = MultiPaxos.on_catch_up_request
 
@@ -380,10 +380,10 @@ def _catch_up_tells_votes(patch: Any) -> None:
 
 
 @mutant(
-    "apply-over-holes",
+    "apply-over-gaps",
     "Slots are applied in order, without gaps.",
 )
-def _apply_over_holes(patch: Any) -> None:
+def _apply_over_gaps(patch: Any) -> None:
     """Apply a decided slot while an earlier one is still undecided."""
 
     def mutated(self: MultiPaxos, decisions: Any) -> None:
@@ -409,12 +409,12 @@ def _no_session_table(patch: Any) -> None:
 
 
 @mutant(
-    "expired-session-forgotten",
+    "expired-session-accepted",
     "A delayed request from an expired session is rejected instead of being executed again.",
     200,
     "sessions",
 )
-def _expired_session_forgotten(patch: Any) -> None:
+def _expired_session_accepted(patch: Any) -> None:
     """Treat a retried request from an expired session as a new request."""
     find = SessionManager.find
 
@@ -430,8 +430,8 @@ def _snapshot_without_sessions(patch: Any) -> None:
     patch(ReplicatedState, "tables", lambda self: dict(enumerate(self.application.tables())))
 
 
-@mutant("series-forgotten", "Operation batches are deduplicated like other requests.", 80, "series")
-def _series_forgotten(patch: Any) -> None:
+@mutant("batch-not-deduplicated", "Operation batches are deduplicated like other requests.", 80, "batches")
+def _batch_not_deduplicated(patch: Any) -> None:
     """Execute retried operation batches again instead of deduplicating them."""
     find = SessionManager.find
 
@@ -443,13 +443,13 @@ def _series_forgotten(patch: Any) -> None:
 
 
 @mutant(
-    "series-in-halves",
+    "batch-partially-applied",
     "All operations in a batch are applied.",
     40,
-    "series",
+    "batches",
     consequence="A node applies only half of a batch, and the other operations are lost.",
 )
-def _series_in_halves(patch: Any) -> None:
+def _batch_partially_applied(patch: Any) -> None:
     """Apply only the first half of each operation batch."""
     apply_batch = ReplicatedState._apply_batch
 
@@ -473,11 +473,11 @@ def _install_lowers_round(patch: Any) -> None:
 
 
 @mutant(
-    "deposed-answers-from-queue",
+    "reply-without-decision",
     "Clients receive results only from applied slots.",
     consequence="A client receives a result for a command that was never decided.",
 )
-def _deposed_answers_from_queue(patch: Any) -> None:
+def _reply_without_decision(patch: Any) -> None:
     """Report success for commands that the engine has abandoned."""
 
     def mutated(self: RequestHandler, returned: ReturnedBatch) -> None:
@@ -491,11 +491,11 @@ def _deposed_answers_from_queue(patch: Any) -> None:
 
 
 @mutant(
-    "proposed-called-refused",
+    "unknown-reported-as-rejected",
     "An abandoned command that was already proposed is reported as unknown, not rejected.",
-    stress="haste",
+    stress="client crashes",
 )
-def _proposed_called_refused(patch: Any) -> None:
+def _unknown_reported_as_rejected(patch: Any) -> None:
     """Make a deposed leader report commands as failed, although they may still be decided."""
     handle_returned = RequestHandler.on_returned
 
@@ -506,49 +506,49 @@ def _proposed_called_refused(patch: Any) -> None:
 
 
 @mutant(
-    "own-date",
+    "local-clock-trusted",
     "Timestamps in the log reflect the clocks of a majority.",
     20,
     scenario="wrong-year",
     consequence="The leader stamps a command with the wrong year. An auction would close immediately, or never.",
 )
-def _own_date(patch: Any) -> None:
+def _local_clock_trusted(patch: Any) -> None:
     """Make the leader timestamp commands with its own clock, ignoring its peers' clocks."""
     patch(ClusterClock, "on_peer_time", lambda self, node, wall_ms: None)
 
 
 @mutant(
-    "date-that-jumps",
+    "clock-jump-trusted",
     "A jump in the wall clock is not trusted immediately.",
     20,
     scenario="wrong-year",
     consequence="The leader stamps a command with the wrong year. An auction would close immediately, or never.",
 )
-def _date_that_jumps(patch: Any) -> None:
+def _clock_jump_trusted(patch: Any) -> None:
     """Trust the wall clock immediately after it jumps."""
     patch(ClusterClock, "local_time_ms", property(lambda self: self._wall_ms()))
 
 
 @mutant(
-    "half-an-operation",
+    "rollback-skipped",
     "The writes of a failed operation are rolled back.",
     20,
     application="kv",
     consequence="An operation has failed, but its partial writes remain.",
 )
-def _half_an_operation(patch: Any) -> None:
+def _rollback_skipped(patch: Any) -> None:
     """Skip the rollback of an operation that fails partway through."""
     patch(replicated_state, "roll_back", list.clear)
 
 
 @mutant(
-    "quota-at-any-time",
+    "quota-nondeterministic",
     "All replicas recompute quota usage at the same log positions.",
     40,
     "quota",
     consequence="One node rejects a command for exceeding the state quota, while another applies it.",
 )
-def _quota_at_any_time(patch: Any) -> None:
+def _quota_nondeterministic(patch: Any) -> None:
     """Let each node measure the size of its state at different log positions."""
     apply = ReplicatedState.apply
 
@@ -563,13 +563,13 @@ def _quota_at_any_time(patch: Any) -> None:
 
 
 @mutant(
-    "newer-snapshot-while-fetched",
+    "snapshot-replaced-during-transfer",
     "A snapshot and the log after it are retained while a peer is fetching them.",
     3,
-    scenario="multipaxos-arrives",
+    scenario="multipaxos-catch-up",
     consequence="Each snapshot is replaced before the slow node has downloaded it, so that node never catches up.",
 )
-def _newer_snapshot_while_fetched(patch: Any) -> None:
+def _snapshot_replaced_during_transfer(patch: Any) -> None:
     """Replace a snapshot while a lagging peer is still fetching it."""
     patch(CatchUpThrottle, "should_retain_log", lambda self, log_bytes: False)
 
@@ -578,7 +578,7 @@ def _newer_snapshot_while_fetched(patch: Any) -> None:
     "ready-without-majority",
     "A node is ready only after a quorum has reported its progress.",
     10,
-    scenario="multipaxos-arrives",
+    scenario="multipaxos-catch-up",
     consequence="A node reports that it is ready, although it is far behind.",
 )
 def _ready_without_majority(patch: Any) -> None:
@@ -592,18 +592,18 @@ def _ready_without_majority(patch: Any) -> None:
 
 
 @mutant(
-    "laggard-keeps-all",
+    "unapplied-votes-unbounded",
     "A lagging node stops voting once its unapplied votes reach a limit.",
     10,
-    scenario="multipaxos-arrives",
+    scenario="multipaxos-catch-up",
     consequence="The lagging node accumulates votes that it cannot apply, so its memory use is unbounded.",
 )
-def _laggard_keeps_all(patch: Any) -> None:
+def _unapplied_votes_unbounded(patch: Any) -> None:
     """Let a lagging node keep an unlimited number of unapplied commands in memory."""
     on_accept = MultiPaxos._on_accept
 
     def mutated(self: MultiPaxos, accept: Accept) -> None:
-        self._ahead_bytes = -(2**40)
+        self._unapplied_bytes_bound = -(2**40)
         on_accept(self, accept)
 
     patch(MultiPaxos, "_on_accept", mutated)

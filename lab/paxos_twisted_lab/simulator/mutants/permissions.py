@@ -10,33 +10,35 @@ from paxos_twisted.statemachine.sessions import FORBIDDEN, SessionManager
 from paxos_twisted.statemachine.users import User, UserTable
 from paxos_twisted_lab.simulator.mutation import mutant
 
-MULTIPAXOS_SCENARIO = "rights-change-multipaxos"
+MULTIPAXOS_SCENARIO = "permissions-change-multipaxos"
 
 
 @mutant(
-    "rights-at-the-leader",
+    "permissions-leader-only",
     "Every replica checks permissions, not only the leader.",
     scenario=MULTIPAXOS_SCENARIO,
     consequence="One node denies a command for lack of permission, while another applies it.",
 )
-def _rights_at_the_leader(patch: Any) -> None:
+def _permissions_leader_only(patch: Any) -> None:
     """Check permissions only on the leader."""
     has_permission = UserTable.has_permission
 
     def mutated(self: UserTable, user_id: int, required: Iterable[str]) -> bool:
         port = getattr(self.on_change, "__self__", None)
-        return port is None or port.requests.leader != port.local.node or has_permission(self, user_id, required)
+        return (
+            port is None or port.request_sink.leader != port.local_node.node or has_permission(self, user_id, required)
+        )
 
     patch(UserTable, "has_permission", mutated)
 
 
 @mutant(
-    "rights-number-again",
+    "user-id-reused",
     "The ID of a deleted user is never reused.",
     scenario=MULTIPAXOS_SCENARIO,
     consequence="A new user gets the name and ID of a deleted one, so the cluster cannot distinguish them.",
 )
-def _rights_number_again(patch: Any) -> None:
+def _user_id_reused(patch: Any) -> None:
     """Give a new user the ID of a deleted user with the same name."""
     apply = UserTable._apply
 
@@ -53,12 +55,12 @@ def _rights_number_again(patch: Any) -> None:
 
 
 @mutant(
-    "rights-not-in-snapshots",
+    "snapshot-without-users",
     "Snapshots include the user table.",
     scenario=MULTIPAXOS_SCENARIO,
     consequence="A node restored from a snapshot has different permissions, so it denies a command that others apply.",
 )
-def _rights_not_in_snapshots(patch: Any) -> None:
+def _snapshot_without_users(patch: Any) -> None:
     """Omit users and their permissions from snapshots."""
     tables = ReplicatedState.tables
 
@@ -69,12 +71,12 @@ def _rights_not_in_snapshots(patch: Any) -> None:
 
 
 @mutant(
-    "rights-refusal-forgotten",
+    "denial-not-cached",
     "A denied request stays denied if a duplicate is decided later.",
     scenario=MULTIPAXOS_SCENARIO,
     consequence="A request was denied, but a duplicate is decided later and takes effect.",
 )
-def _rights_refusal_forgotten(patch: Any) -> None:
+def _denial_not_cached(patch: Any) -> None:
     """Execute a retried request again if it was previously denied."""
     find = SessionManager.find
 
@@ -86,10 +88,10 @@ def _rights_refusal_forgotten(patch: Any) -> None:
 
 
 @mutant(
-    "epaxos-rights-out-of-order",
+    "epaxos-permissions-unordered",
     "A permission change interferes with every command.",
-    scenario="rights-change-epaxos",
+    scenario="permissions-change-epaxos",
     engine="epaxos",
 )
-def _epaxos_rights_out_of_order(patch: Any) -> None:
+def _epaxos_permissions_unordered(patch: Any) -> None:
     patch(interference, "FULL_ACCESS", interference.EMPTY_ACCESS)

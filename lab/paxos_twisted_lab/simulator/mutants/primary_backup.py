@@ -1,4 +1,4 @@
-"""Primary-backup mutants that each break one rule. [rules 80-83]"""
+"""Primary-backup mutants that each break one rule [rules 80-83]."""
 
 from functools import partial
 from typing import Any
@@ -30,20 +30,20 @@ def _ack_before_durable(patch: Any) -> None:
     patch(BackupRole, "_acknowledge", mutated)
 
 
-@primary_backup("pb-own-before-durable", "The primary counts its own copy only when it is durable.")
-def _own_before_durable(patch: Any) -> None:
+@primary_backup("pb-own-copy-before-durable", "The primary counts its own copy only when it is durable.")
+def _own_copy_before_durable(patch: Any) -> None:
     patch(PrimaryState, "commit_point", lambda self: _min_acked(self, [self.end]))
 
 
 def _min_acked(primary: PrimaryState, local_slots: list[Slot]) -> Slot:
-    return min([*local_slots, primary.end_position, *(primary.followers[node].acked for node in primary.required)])
+    return min([*local_slots, primary.end, *(primary.followers[node].acked for node in primary.required)])
 
 
 @primary_backup("pb-one-backup-enough", "The primary commits only when all backups in the view have the update.")
 def _one_backup_enough(patch: Any) -> None:
     def mutated(self: PrimaryState) -> Slot:
         acked = [self.followers[node].acked for node in self.required]
-        return min(self.acked, self.end_position, max(acked, default=self.end_position))
+        return min(self.acked, self.end, max(acked, default=self.end))
 
     patch(PrimaryState, "commit_point", mutated)
 
@@ -64,17 +64,17 @@ def _joins_too_early(patch: Any) -> None:
 
 
 @primary_backup(
-    "pb-primary-alone",
+    "pb-minority-view",
     "A view is never smaller than a majority.",
     scenario="primary-loses-disk",
     consequence="The primary acknowledged commands that were only on its own disk. They are lost with that disk.",
 )
-def _primary_alone(patch: Any) -> None:
+def _minority_view(patch: Any) -> None:
     patch(ViewChanger, "_ensure_majority", lambda self, members: members)
 
 
-@primary_backup("pb-old-epoch-taken", "A backup rejects updates from older views.", seeds_max=150)
-def _old_epoch_taken(patch: Any) -> None:
+@primary_backup("pb-stale-update-accepted", "A backup rejects updates from older views.", seeds_max=150)
+def _stale_update_accepted(patch: Any) -> None:
     on_update = BackupRole.on_update
 
     def mutated(self: BackupRole, update: Update) -> None:
@@ -90,8 +90,8 @@ def _old_epoch_taken(patch: Any) -> None:
     patch(BackupRole, "on_update", mutated)
 
 
-@primary_backup("pb-views-assumed", "A majority decides which node is the primary.", stress="limp")
-def _views_assumed(patch: Any) -> None:
+@primary_backup("pb-view-without-vote", "A majority decides which node is the primary.", stress="partial broadcast")
+def _view_without_vote(patch: Any) -> None:
     request_change = PaxosViewService.request_change
 
     def mutated(self: PaxosViewService, change: ViewChange) -> None:
@@ -116,8 +116,8 @@ def _serves_after_restart(patch: Any) -> None:
     patch(PrimaryBackup, "__init__", mutated)
 
 
-@primary_backup("pb-successor-starts-afresh", "A new primary keeps all of its entries, since they may be committed.")
-def _successor_starts_afresh(patch: Any) -> None:
+@primary_backup("pb-successor-drops-entries", "A new primary keeps all of its entries, since they may be committed.")
+def _successor_drops_entries(patch: Any) -> None:
     start_view = PrimaryRole.start_view
 
     def mutated(self: PrimaryRole, view: View) -> None:
@@ -127,28 +127,30 @@ def _successor_starts_afresh(patch: Any) -> None:
     patch(PrimaryRole, "start_view", mutated)
 
 
-@primary_backup("pb-leftovers-kept", "A backup ignores entries from older views that the new primary lacks.", 120)
-def _leftovers_kept(patch: Any) -> None:
+@primary_backup(
+    "pb-stale-entries-counted", "A backup ignores entries from older views that the new primary lacks.", 120
+)
+def _stale_entries_counted(patch: Any) -> None:
     patch(ReplicaLog, "last_matching_slot", lambda self, view_number: self.end)
 
 
-@primary_backup("pb-fetch-tells-all", "Catch-up sends only committed entries.")
-def _fetch_tells_all(patch: Any) -> None:
+@primary_backup("pb-catch-up-sends-uncommitted", "Catch-up sends only committed entries.")
+def _catch_up_sends_uncommitted(patch: Any) -> None:
     on_fetch = PrimaryBackup.on_catch_up_request
 
     def mutated(self: PrimaryBackup, request: Any) -> None:
-        if request.slot < self.log.first or self.log.end_position <= self.log.adu:
+        if request.slot < self.log.first or self.log.end <= self.log.adu:
             on_fetch(self, request)
             return
-        entries = list(self.log.iter_entries(request.slot, self.log.end_position + 1, 10**6))
+        entries = list(self.log.iter_entries(request.slot, self.log.end + 1, 10**6))
         body, count = b"".join(entry.body for entry in entries), sum(entry.count for entry in entries)
         self.outbox.send((request.sender,), CatchUpReply(self.node, request.slot, count, body, self.log.adu))
 
     patch(PrimaryBackup, "on_catch_up_request", mutated)
 
 
-@primary_backup("pb-restart-forgets-log", "A restart restores all acknowledged entries.", stress="crashes")
-def _restart_forgets_log(patch: Any) -> None:
+@primary_backup("pb-restart-loses-log", "A restart restores all acknowledged entries.", stress="crashes")
+def _restart_loses_log(patch: Any) -> None:
     restore = replica.restore  # type: ignore[attr-defined]
 
     def mutated(entries: Any, *rest: Any) -> Any:
@@ -157,19 +159,19 @@ def _restart_forgets_log(patch: Any) -> None:
     patch(replica, "restore", mutated)
 
 
-@primary_backup("pb-answers-before-commit", "Clients receive results only for committed commands.")
-def _answers_before_commit(patch: Any) -> None:
+@primary_backup("pb-reply-before-commit", "Clients receive results only for committed commands.")
+def _reply_before_commit(patch: Any) -> None:
     patch(PrimaryState, "commit_point", lambda self: self.end)
 
 
 @primary_backup(
-    "pb-epochs-not-told",
+    "pb-later-view-ignored",
     "A primary steps down when it learns of a later view.",
     5,
     scenario="pb-false-suspicion",
     consequence="The old primary knows of a later view but keeps serving in its own.",
 )
-def _epochs_not_told(patch: Any) -> None:
+def _later_view_ignored(patch: Any) -> None:
     on_view = PrimaryBackup.on_view
 
     def mutated(self: PrimaryBackup, view: View) -> None:

@@ -41,11 +41,11 @@ def _read_unconfirmed_primary(patch: Any) -> None:
 
 
 @mutant(
-    "read-confirmed-by-deposers",
+    "read-confirms-stale-leader",
     "A node that follows a later leader does not confirm an earlier one.",
     scenario="old-leader-read",
 )
-def _read_confirmed_by_deposers(patch: Any) -> None:
+def _read_confirms_stale_leader(patch: Any) -> None:
     """Confirm every leadership check, even from a deposed leader."""
     on_message = ReadCoordinator.on_message
 
@@ -66,11 +66,11 @@ def _read_before_applied(patch: Any) -> None:
 
 
 @mutant(
-    "read-shares-old-question",
+    "read-joins-earlier-request",
     "A ReadIndex request covers only the reads that arrived before it was sent.",
     scenario="old-leader-read",
 )
-def _read_shares_old_question(patch: Any) -> None:
+def _read_joins_earlier_request(patch: Any) -> None:
     """Attach new reads to a ReadIndex request that is already in flight."""
     submit = ReadCoordinator.submit
 
@@ -100,12 +100,12 @@ def _read_below_phase_1(patch: Any) -> None:
 
 
 @mutant(
-    "read-as-old-as-it-is",
+    "read-staleness-unchecked",
     "A bounded-staleness read sees every write acknowledged before the bound.",
     300,
     "reads",
     consequence="A client receives a result that is older than its staleness bound.",
 )
-def _read_as_old_as_it_is(patch: Any) -> None:
+def _read_staleness_unchecked(patch: Any) -> None:
     """Serve bounded-staleness reads without checking the age of the state."""
     patch(ReadCoordinator, "_is_fresh", lambda self, max_staleness_ms: True)
