@@ -1,6 +1,23 @@
 """The client library and command-line clients. Call `connect` to create a client."""
 
-from paxos_twisted_client.exceptions import OutcomeUnknownError, RejectedError
+from paxos_twisted_client.exceptions import (
+    CompareFailedError,
+    InsufficientFundsError,
+    KeyExistsError,
+    OutcomeUnknownError,
+    PaxosError,
+    RejectedError,
+    UnavailableError,
+)
 from paxos_twisted_client.factory import connect
 
-__all__ = ["OutcomeUnknownError", "RejectedError", "connect"]
+__all__ = [
+    "CompareFailedError",
+    "InsufficientFundsError",
+    "KeyExistsError",
+    "OutcomeUnknownError",
+    "PaxosError",
+    "RejectedError",
+    "UnavailableError",
+    "connect",
+]

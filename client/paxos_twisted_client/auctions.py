@@ -19,7 +19,7 @@ from paxos_twisted.apps.auction.state_machine import (
 )
 from paxos_twisted.apps.auction.state_machine import Auctions as ListAuctions
 from paxos_twisted_client.client import Client
-from paxos_twisted_client.exceptions import RejectedError
+from paxos_twisted_client.exceptions import RejectedError, make_rejection
 from paxos_twisted_client.runners import Runner, runner_iterator, runner_method
 from paxos_twisted_client.subscriptions import iter_events
 
@@ -130,5 +130,5 @@ class AuctionClient(Client[Runner]):
 
     def _get_rejection(self, op: AuctionOp, result: AuctionResult) -> RejectedError | None:
         if isinstance(result, AuctionError) or (isinstance(result, BidResult) and result.outcome != "success"):
-            return RejectedError(result.error, format_auction_error(op, result))
+            return make_rejection(result.error, format_auction_error(op, result))
         return None

@@ -5,7 +5,7 @@ from typing import cast
 from paxos_twisted.apps.bank.error_messages import format_bank_error
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, WITHDRAW, BankOp, BankResult
 from paxos_twisted_client.client import Client
-from paxos_twisted_client.exceptions import RejectedError
+from paxos_twisted_client.exceptions import RejectedError, make_rejection
 from paxos_twisted_client.runners import Runner, runner_method
 
 
@@ -83,4 +83,4 @@ class BankClient(Client[Runner]):
         return cast(int, (await self._execute(op)).balance)
 
     def _get_rejection(self, op: BankOp, result: BankResult) -> RejectedError | None:
-        return None if result.error is None else RejectedError(result.error, format_bank_error(op, result))
+        return None if result.error is None else make_rejection(result.error, format_bank_error(op, result))

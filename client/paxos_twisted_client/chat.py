@@ -20,7 +20,7 @@ from paxos_twisted.apps.chat.state_machine import (
     RoomSummary,
 )
 from paxos_twisted_client.client import Client
-from paxos_twisted_client.exceptions import RejectedError
+from paxos_twisted_client.exceptions import RejectedError, make_rejection
 from paxos_twisted_client.runners import Runner, runner_iterator, runner_method
 from paxos_twisted_client.subscriptions import iter_events
 
@@ -105,4 +105,4 @@ class ChatClient(Client[Runner]):
             yield position, message
 
     def _get_rejection(self, op: ChatOp, result: ChatResult) -> RejectedError | None:
-        return RejectedError(result.error, format_chat_error(op, result)) if isinstance(result, ChatError) else None
+        return make_rejection(result.error, format_chat_error(op, result)) if isinstance(result, ChatError) else None

@@ -12,7 +12,7 @@ from twisted.internet.defer import DeferredSemaphore, TimeoutError
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.protocol.command import CLIENT_ID_MAX
 from paxos_twisted.statemachine.users import make_session_id
-from paxos_twisted_client.exceptions import OutcomeUnknownError, RejectedError
+from paxos_twisted_client.exceptions import OutcomeUnknownError, RejectedError, make_rejection
 from paxos_twisted_client.idempotency import IdempotencyRecord, IdempotencyStore
 from paxos_twisted_client.limits import OUTSTANDING_MAX
 from paxos_twisted_client.pool import Pool
@@ -132,7 +132,7 @@ class RequestExecutor:
         if request.outcome == OK:
             rejection = get_rejection(op, request.result)
         elif request.reason in DEFINITIVE_REJECTIONS or (is_new and request.outcome == REFUSED):
-            rejection = RejectedError(request.reason, request.text)
+            rejection = make_rejection(request.reason, request.text)
         else:
             raise OutcomeUnknownError(request.text)
         if rejection is not None:
@@ -151,7 +151,7 @@ class RequestExecutor:
         with suppress(TimeoutError):
             await self.pool.connect().addTimeout(timeout_s, self.reactor)
         if self.pool.current is None:
-            raise RejectedError("timeout", f"could not reach any node within {timeout_s:g} s ({self.pool.last_error})")
+            raise make_rejection("timeout", f"could not reach any node within {timeout_s:g} s ({self.pool.last_error})")
         record = IdempotencyRecord(
             key,
             make_session_id(self.pool.user_id, 1 + randbelow(CLIENT_ID_MAX)),
@@ -180,7 +180,7 @@ class RequestExecutor:
         if request.outcome == OK:
             return request.result
         if request.outcome == REFUSED or is_read:
-            raise RejectedError(request.reason, request.text)
+            raise make_rejection(request.reason, request.text)
         raise OutcomeUnknownError(request.text)
 
 

@@ -65,8 +65,8 @@ def read_cluster_file(path: Path) -> ClusterTarget:
         except ValueError as error:
             raise ClusterFileError(f"{path}: nodes[{index}].address: {error}") from error
     security = content.get("security", "tls")
-    if security not in ("tls", "clear"):
-        raise ClusterFileError(f"{path}: security: expected tls or clear, found {security!r}")
+    if security not in ("tls", "plaintext"):
+        raise ClusterFileError(f"{path}: security: expected tls or plaintext, found {security!r}")
     port = content.get("bench_metrics_port")
     if port is not None and not (type(port) is int and 1 <= port <= 65535):
         raise ClusterFileError(f"{path}: bench_metrics_port: expected a port from 1 to 65535, found {port!r}")

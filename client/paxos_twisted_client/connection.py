@@ -77,7 +77,7 @@ TIMEOUT_SLICES: Final = 4
 class ResultReceiver(Interface):
     """The part of a session to which a connection delivers results."""
 
-    def end_position(self, seq: int, result: Any) -> None:
+    def end(self, seq: int, result: Any) -> None:
         """Complete request `seq` with the application's result."""
         ...
 
@@ -366,7 +366,7 @@ class NodeConnection(Protocol):
         reply = _handshake_decoder.decode(payload)
         if isinstance(reply, HandshakeRejected):
             self.rejection = reply
-            hint = "; with --nodes, also pass --cluster NAME" if reply.reason == "cluster" else ""
+            hint = "; with --endpoints, also pass --cluster NAME" if reply.reason == "cluster" else ""
             self._abort(ERROR, f"{self.address} rejected the connection: {reply.text}{hint}")
         elif reply.version != PROTOCOL_VERSION or reply.cluster != self._hello.cluster:
             self._abort(
@@ -409,7 +409,7 @@ class NodeConnection(Protocol):
         for reply in replies:
             session = sessions.get(reply.client)
             if session is not None:
-                session.end_position(reply.seq, reply.result)
+                session.end(reply.seq, reply.result)
 
     def _on_reply(self, reply: Any) -> None:
         if type(reply) is Events:

@@ -136,6 +136,8 @@ class ConnectOptions(TypedDict, total=False):
     """The cluster name to use with `endpoints`. The default is "local"."""
     identity: str | Path
     """The certificate or token file. The default is `PAXOS_IDENTITY`, or the one in `certs` next to the config."""
+    plaintext: bool
+    """Whether to connect to `endpoints` without TLS. It cannot be combined with `identity`."""
     timeout: float
     """The time limit for each request in seconds, including retries and leader discovery. The default is 10."""
     idempotency_file: str | Path
@@ -178,15 +180,19 @@ def connect(
 
     Raises:
         ValueError: The configuration or an option is invalid, or the cluster runs a different application.
+        TypeError: An option is unknown.
     """
+    if unknown := sorted(options.keys() - ConnectOptions.__optional_keys__):
+        raise TypeError(f"connect() got an unexpected keyword argument {unknown[0]!r}")
     identity_path = str(options.get("identity", "")) or os.environ.get("PAXOS_IDENTITY")
     if "endpoints" in options:
         addresses = tuple(parse_address(part.strip()) for part in options["endpoints"].split(","))
-        if not identity_path:
-            raise ValueError(
-                "which certificate is yours? Say identity=…, or identity='clear' for a cluster without encryption"
-            )
-        certs = None if identity_path == "clear" else Path()
+        plaintext = options.get("plaintext", False)
+        if plaintext and options.get("identity"):
+            raise ValueError("identity and plaintext are mutually exclusive")
+        if not plaintext and not identity_path:
+            raise ValueError("endpoints requires identity=FILE, or plaintext=True if the cluster does not use TLS")
+        certs = None if plaintext else Path()
         target = ClusterTarget(options.get("cluster", "local"), application, addresses, certs)
     else:
         path = find_config(config, application)

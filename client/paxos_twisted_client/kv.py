@@ -1,7 +1,7 @@
 """Client for the key-value store."""
 
 from collections.abc import AsyncIterator
-from typing import Final, cast
+from typing import cast
 
 from paxos_twisted.apps.kv.error_messages import format_kv_error
 from paxos_twisted.apps.kv.state_machine import (
@@ -19,7 +19,7 @@ from paxos_twisted.apps.kv.state_machine import (
     Value,
 )
 from paxos_twisted_client.client import Client
-from paxos_twisted_client.exceptions import RejectedError
+from paxos_twisted_client.exceptions import CompareFailedError, KeyExistsError, RejectedError, make_rejection
 from paxos_twisted_client.runners import Runner, runner_iterator, runner_method
 
 
@@ -152,36 +152,30 @@ class KVClient(Client[Runner]):
             try:
                 total = int(current or b"0") + amount
             except ValueError:
-                raise RejectedError("number", f"the value of {key} is not an integer") from None
+                raise make_rejection("number", f"the value of {key} is not an integer") from None
             try:
                 applied_op, _ = await self._execute_or_replay(
                     CompareAndSet(key, current, str(total).encode()), is_same_increment
                 )
-            except RejectedError as error:
-                if error.reason not in _CONFLICT_REASONS:
-                    raise
-            else:
-                return int(cast(CompareAndSet, applied_op).value)
+            except (CompareFailedError, KeyExistsError):
+                continue  # A concurrent write changed the key.
+            return int(cast(CompareAndSet, applied_op).value)
 
     async def _get(self, key: str) -> bytes | None:
         return cast(Value, await self._execute(Get(key))).value
 
     def _get_rejection(self, op: KvOp, result: KvResult) -> RejectedError | None:
         if isinstance(result, InvalidArgument):
-            return RejectedError(result.error, format_kv_error(op, result))
+            return make_rejection(result.error, format_kv_error(op, result))
         if isinstance(result, CompareFailed):
             assert isinstance(op, CompareAndSet)
             key = op.key
             if op.expected is None:
-                return RejectedError("exists", f"{key} already exists")
-            return RejectedError(
+                return make_rejection("exists", f"{key} already exists")
+            return make_rejection(
                 "different", f"{key} {'has a different value' if result.existed else 'does not exist'}"
             )
         return None
-
-
-_CONFLICT_REASONS: Final = frozenset({"exists", "different"})
-"""Rejection reasons that indicate a concurrent write to the key."""
 
 
 def _to_bytes(value: bytes | str) -> bytes:

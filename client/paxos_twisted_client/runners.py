@@ -18,7 +18,7 @@ from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, overloa
 from twisted.internet.defer import Deferred
 
 from paxos_twisted.common.portability import create_reactor
-from paxos_twisted_client.exceptions import OutcomeUnknownError, RejectedError
+from paxos_twisted_client.exceptions import PaxosError
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -239,7 +239,7 @@ def runner_iterator(method: Callable[Concatenate[Any, P], AsyncIterator[T]]) -> 
 
 def _strip_traceback(error: BaseException) -> BaseException:
     """Remove library frames from a request error, so that its traceback points to the call site."""
-    return error.with_traceback(None) if isinstance(error, RejectedError | OutcomeUnknownError) else error
+    return error.with_traceback(None) if isinstance(error, PaxosError) else error
 
 
 def _resolve_future(future: Any, result: Any, error: BaseException | None) -> None:

@@ -1,4 +1,4 @@
-"""Client sessions, which number requests so that the cluster can deduplicate retries. [Raft dissertation, 6.3]
+"""Client sessions, which number requests so that the cluster can deduplicate retries [Raft dissertation, 6.3].
 
 Every request completes with exactly one outcome:
 
@@ -250,7 +250,7 @@ class Session:
 
     # Replies
 
-    def end_position(self, seq: int, result: Any, outcome: Outcome = OK) -> None:
+    def end(self, seq: int, result: Any, outcome: Outcome = OK) -> None:
         """Complete request `seq` and invoke its callback. A result from any attempt is accepted.
 
         Raises:
@@ -396,4 +396,4 @@ class Session:
             return
         request.reason, request.text = reason, escape_control_chars(text)
         may_be_applied = request.command is not None and (request.in_doubt or request.connection is not None)
-        self.end_position(request.seq, None, UNKNOWN if may_be_applied else REFUSED)
+        self.end(request.seq, None, UNKNOWN if may_be_applied else REFUSED)

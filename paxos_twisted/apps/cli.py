@@ -81,7 +81,7 @@ class CliCommand(NamedTuple):
 class Workload(Protocol):
     """An infinite source of benchmark operations."""
 
-    def next_position(self) -> Any:
+    def next(self) -> Any:
         """Generate the next operation."""
         ...
 
@@ -95,7 +95,7 @@ class GeneratorWorkload:
         self._profile = WorkloadProfile(accounts=1000)
         self._client = client
 
-    def next_position(self) -> Any:
+    def next(self) -> Any:
         return self._generator.generate(self._rand, self._profile, self._client)
 
 

@@ -29,7 +29,7 @@ class Operation(msgspec.Struct, Generic[Op, Result], gc=False):
     call: int
     """The invocation time in nanoseconds, on a clock shared by all processes."""
     outcome: Outcome = "open"
-    end_position: int | None = None
+    end: int | None = None
     """The completion time, or None if pending. An operation with an unknown outcome may take effect after this time."""
     result: Result | None = None
     """The application's result, set only if the outcome is "ok"."""

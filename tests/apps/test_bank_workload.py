@@ -12,7 +12,7 @@ SAMPLE_SIZE = 100_000
 
 def generate_ops(seed: int, process: int = 0, count: int = SAMPLE_SIZE) -> list[BankOp]:
     workload = BankWorkload(seed, process)
-    return [workload.next_position() for _ in range(count)]
+    return [workload.next() for _ in range(count)]
 
 
 def chi_square(counts: Counter[int], cells: int, total: int) -> float:

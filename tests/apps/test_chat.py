@@ -60,7 +60,7 @@ def read_page(chat: Chat, room: str = "hall", start: int = 0, limit: int = 100) 
 def check_room(chat: Chat, room: str = "hall") -> None:
     """Assert a room's invariants."""
     row = chat.rooms.get(room)
-    retained = [chat.messages.get((room, position)) for position in range(row.oldest, row.end_position)]
+    retained = [chat.messages.get((room, position)) for position in range(row.oldest, row.end)]
     assert sum(map(message_size, retained)) == row.bytes
     assert len(retained) <= CHAT_ROOM_MESSAGES_MAX
     assert row.bytes <= CHAT_ROOM_BYTES_MAX or len(retained) == 1
@@ -91,7 +91,7 @@ def test_rooms_are_independent_and_created_by_first_post() -> None:
     post_messages(chat, 3, "yard", start=10)
     result = chat.apply(Rooms(), CLIENT)
     assert isinstance(result, RoomList)
-    assert [(summary.name, summary.oldest, summary.end_position, summary.timestamp_ms) for summary in result.rooms] == [
+    assert [(summary.name, summary.oldest, summary.end, summary.timestamp_ms) for summary in result.rooms] == [
         ("hall", 0, 2, 1001),
         ("yard", 0, 3, 1012),
     ]
@@ -104,7 +104,7 @@ def test_retry_from_another_session_is_deduplicated() -> None:
     post_messages(chat, 3)
     retry = msgspec.structs.replace(make_post(1), body="other words", timestamp_ms=99)
     assert chat.apply(retry, CLIENT + 1) == Posted(1)
-    assert read_page(chat).end_position == 3
+    assert read_page(chat).end == 3
     assert chat.apply(make_post(1, "yard"), CLIENT) == Posted(0), "IDs are scoped to a room"
 
 
@@ -112,7 +112,7 @@ def test_oldest_messages_are_evicted() -> None:
     chat = Chat()
     post_messages(chat, CHAT_ROOM_MESSAGES_MAX + 5)
     page = read_page(chat, start=0, limit=2)
-    assert (page.first, page.oldest, page.end_position) == (5, 5, CHAT_ROOM_MESSAGES_MAX + 5)
+    assert (page.first, page.oldest, page.end) == (5, 5, CHAT_ROOM_MESSAGES_MAX + 5)
     assert page.messages[0].body == "message 5"
     check_room(chat)
     # An evicted message's ID is no longer deduplicated.
@@ -129,7 +129,7 @@ def test_rooms_and_pages_are_limited_in_bytes() -> None:
         check_room(chat)
     page = read_page(chat, start=-100)
     assert 0 < sum(map(message_size, page.messages)) <= CHAT_PAGE_BYTES
-    assert page.first + len(page.messages) < page.end_position
+    assert page.first + len(page.messages) < page.end
 
 
 def test_many_rooms_do_not_block_new_room() -> None:
@@ -202,7 +202,7 @@ def test_read_results_are_not_cached_in_session() -> None:
     read: Command[ChatOp] = Command(ClientId(7), -1, 2, 1, History("hall"))
     state.apply(0, [Command(ClientId(7), -1, 1, 1, make_post(0)), read, Command(ClientId(8), -1, 1, 1, make_post(1))])
     (retry,) = state.apply(3, [read])
-    assert isinstance(retry, Page) and retry.end_position == 2, "a repeated read is executed again"
+    assert isinstance(retry, Page) and retry.end == 2, "a repeated read is executed again"
     assert sum(len(row.results) for key, row in state.sessions.table.items() if key >= 0) == 2
 
 

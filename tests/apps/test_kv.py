@@ -209,7 +209,7 @@ def test_result_encoding_round_trip(result: KvResult) -> None:
 
 
 def test_wire_format_is_fixed() -> None:
-    """These encodings are documented in docs/wire.md. Changing them breaks mixed-version clusters."""
+    """The encodings are documented in docs/wire.md. Changing them breaks mixed-version clusters."""
     pairs = [
         (Get("a"), "9200a161"),
         (Put("a", b"1"), "9301a161c40131"),

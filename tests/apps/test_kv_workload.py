@@ -16,7 +16,7 @@ UNSET_OPTIONS: dict[str, Any] = dict.fromkeys(("reads", "mix", "distribution", "
 def generate_ops(process: int = 0, count: int = SAMPLE_SIZE, seed: int = 5, **overrides: Any) -> list[KvOp]:
     options = KV_CLI.pop_workload_options(UNSET_OPTIONS | {"keys": 100, "value_size": 20} | overrides)
     workload = KV_CLI.make_workload(seed, process, options)
-    return [workload.next_position() for _ in range(count)]
+    return [workload.next() for _ in range(count)]
 
 
 def get_fraction(ops: list[KvOp], kind: type) -> float:

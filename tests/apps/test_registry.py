@@ -147,6 +147,6 @@ def test_reading_custom_application_backup_requires_config(counter: App, tmp_pat
         command, env = [Path(sys.executable).with_name("paxosctl"), *command_line.split()], {"PAXOS_CONFIG": config}
         return subprocess.run(command, cwd=tmp_path, env=os.environ | env, capture_output=True, text=True, check=False)
 
-    assert "the application counter is not known here: give --config" in run("").stderr
+    assert "unknown application counter; pass the --config" in run("").stderr
     process = run("own.yml")
     assert process.returncode == 0, process.stderr

@@ -12,4 +12,4 @@ def harness() -> Iterator[ClientHarness]:
     """Provide a client pool with three fake nodes, and check for leaks afterward."""
     harness = ClientHarness()
     yield harness
-    harness.end_position()
+    harness.end()

@@ -57,12 +57,12 @@ class FakeTransport(StringTransport):
             self.writes.append(data)
 
     def loseConnection(self) -> None:
-        self.clock.callLater(0, self.end_position, ConnectionDone())
+        self.clock.callLater(0, self.end, ConnectionDone())
 
     def abortConnection(self) -> None:
-        self.clock.callLater(0, self.end_position, ConnectionAborted())
+        self.clock.callLater(0, self.end, ConnectionAborted())
 
-    def end_position(self, reason: Exception) -> None:
+    def end(self, reason: Exception) -> None:
         if not self.is_closed:
             self.is_closed = True
             self.protocol.connectionLost(Failure(reason))
@@ -158,7 +158,7 @@ class FakeNode:
 
     def _disconnect(self, reason: Exception) -> None:
         assert self.transport is not None
-        self.transport.end_position(reason)
+        self.transport.end(reason)
         self.harness.clock.advance(0)
 
     # Endpoint interface
@@ -224,7 +224,7 @@ class ClientHarness:
         """The nodes that have a pending connection attempt."""
         return [node for node in self.nodes if node.has_pending_dial]
 
-    def end_position(self) -> None:
+    def end(self) -> None:
         """Close the pool and assert that no connections or timers remain."""
         closed: list[None] = []
         self.pool.close().addCallback(closed.append)

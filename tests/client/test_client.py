@@ -11,9 +11,8 @@ from typing import Any
 import pytest
 
 from paxos_twisted.apps.bank.state_machine import BankResult
-from paxos_twisted.protocol.client import OpReply
-from paxos_twisted.protocol.client import RequestRejected as Refusal
-from paxos_twisted_client import OutcomeUnknownError, RejectedError, connect
+from paxos_twisted.protocol.client import OpReply, RequestRejected
+from paxos_twisted_client import OutcomeUnknownError, RejectedError, UnavailableError, connect
 from paxos_twisted_client.bank import BankClient
 from paxos_twisted_client.client import RequestExecutor
 from paxos_twisted_client.idempotency import IdempotencyFileHeader, IdempotencyStore
@@ -59,7 +58,7 @@ def send_result(harness: ClientHarness, result: BankResult) -> None:
 
 def send_rejection(harness: ClientHarness) -> None:
     (command,) = harness.nodes[0].read_commands()
-    harness.nodes[0].send(Refusal(command.client, command.seq, "quota", "the state is full"))
+    harness.nodes[0].send(RequestRejected(command.client, command.seq, "quota", "the state is full"))
 
 
 def time_out(harness: ClientHarness) -> None:
@@ -73,7 +72,7 @@ def time_out(harness: ClientHarness) -> None:
         pytest.param(lambda harness: send_result(harness, BankResult(17, 90)), 90, id="success"),
         pytest.param(
             lambda harness: send_result(harness, BankResult(17, 5, "funds")),
-            "RejectedError funds: not applied: insufficient funds: account 17 has 5, requested 10",
+            "InsufficientFundsError funds: not applied: insufficient funds: account 17 has 5, requested 10",
             id="rejected by the application",
         ),
         pytest.param(
@@ -119,7 +118,7 @@ def test_idempotent_call_is_resent_after_restart(
         make_bank(restarted, simulate_crash(key_file)).with_idempotency_key("invoice 4").deposit(17, 100)
     ) == [100]
     assert restarted.nodes[0].read_commands() == []
-    restarted.end_position()
+    restarted.end()
 
 
 def test_resumed_call_has_unknown_outcome_if_cluster_is_unreachable(
@@ -135,7 +134,7 @@ def test_resumed_call_has_unknown_outcome_if_cluster_is_unreachable(
     )
     restarted.advance(11, step=0.05)
     assert isinstance(captured[0], OutcomeUnknownError)
-    restarted.end_position()
+    restarted.end()
 
 
 def test_key_stays_unused_if_cluster_is_unreachable(
@@ -144,7 +143,7 @@ def test_key_stays_unused_if_cluster_is_unreachable(
     bank = make_bank(harness, tmp_path / "names")
     captured = capture_outcome(bank.with_idempotency_key("invoice 4").deposit(17, 100))
     harness.advance(11, step=0.05)
-    assert isinstance(captured[0], RejectedError)
+    assert isinstance(captured[0], UnavailableError)
     assert captured[0].reason == "timeout"
     captured = capture_outcome(bank.with_idempotency_key("invoice 4").deposit(17, 50))
     harness.dialed_nodes[0].welcome()
@@ -159,7 +158,7 @@ def test_api_misuse_raises_immediately(harness: ClientHarness, make_bank: BankFa
     assert isinstance(error, TypeError)
     assert "Expected `int`, got `str`" in str(error)
     with pytest.raises(AttributeError, match=r"open the client first: with connect\(…\) as client: client.deposit"):
-        connect(None, "bank", endpoints="127.0.0.1:1", identity="clear").deposit(17, 100)  # type: ignore[attr-defined]
+        connect(None, "bank", endpoints="127.0.0.1:1", plaintext=True).deposit(17, 100)  # type: ignore[attr-defined]
 
 
 def test_rejection_releases_idempotency_key(harness: ClientHarness, make_bank: BankFactory) -> None:
@@ -209,12 +208,12 @@ def test_forked_process_needs_new_client() -> None:
                 kv.get("a")
             except (RejectedError, RuntimeError) as error:
                 return str(error)
-        with connect(endpoints="127.0.0.1:1", identity="clear", timeout=0.1) as old:
+        with connect(endpoints="127.0.0.1:1", plaintext=True, timeout=0.1) as old:
             assert "connection refused" in get_error(old)
             child = os.fork()
             if not child:
                 assert "opened before the process was forked" in get_error(old)
-                with connect(endpoints="127.0.0.1:1", identity="clear", timeout=0.1) as new:
+                with connect(endpoints="127.0.0.1:1", plaintext=True, timeout=0.1) as new:
                     os._exit("connection refused" not in get_error(new))
         sys.exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
     """
@@ -235,3 +234,13 @@ def test_connect_uses_paxos_config(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     monkeypatch.setenv("PAXOS_CONFIG", str(tmp_path / "missing.yml"))
     with pytest.raises(ValueError, match=r"missing\.yml"):
         connect()
+
+
+def test_plaintext_cannot_be_combined_with_identity() -> None:
+    with pytest.raises(ValueError, match="mutually exclusive"):
+        connect(endpoints="127.0.0.1:1", plaintext=True, identity="ann.crt")
+
+
+def test_connect_rejects_unknown_option() -> None:
+    with pytest.raises(TypeError, match="unexpected keyword argument 'names'"):
+        connect(names="keys")  # type: ignore[call-overload]

@@ -279,7 +279,7 @@ def test_failover_uses_standby_tls_connection(is_ready: bool) -> None:
     second.send_result(*second.read_commands())
     assert request.outcome == "ok"
     assert third.is_connected is is_ready
-    harness.end_position()
+    harness.end()
 
 
 def make_tls_harness(cert_dir: Path) -> tuple[ClientHarness, Session]:
@@ -306,7 +306,7 @@ def test_node_is_dropped_when_two_others_report_revocation(tmp_path: Path) -> No
     compromised.refuse()  # The TLS handshake would now fail.
     second.send_result(*second.read_commands())
     assert request.outcome == "ok"
-    harness.end_position()
+    harness.end()
 
 
 def test_single_node_cannot_revoke_others(tmp_path: Path) -> None:
@@ -316,7 +316,7 @@ def test_single_node_cannot_revoke_others(tmp_path: Path) -> None:
     assert (first.is_connected, second.is_connected) == (True, True)
     compromised.send(MembershipUpdate((), revoked=(NODE_ID_MAX + 1,)))
     assert not compromised.is_connected, "unbounded node IDs could exhaust the client's memory"
-    harness.end_position()
+    harness.end()
 
 
 def test_standby_connection_is_redialed_with_backoff() -> None:
@@ -341,7 +341,7 @@ def test_standby_connection_is_redialed_with_backoff() -> None:
     second.welcome(second.make_redirect(first))
     harness.advance(100, 1)
     assert (count_dials_during_outage(0.2), third.dial_count, harness.pool.last_error) == (1, 1, "")
-    harness.end_position()
+    harness.end()
 
 
 def test_idle_connection_does_not_time_out(harness: ClientHarness) -> None:

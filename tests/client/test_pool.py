@@ -146,7 +146,7 @@ def test_close_completes_all_requests() -> None:
     later = harness.submit(session, OP)
     harness.nodes[0].read_messages()
     idle_session = harness.pool.open_session()
-    harness.end_position()
+    harness.end()
     assert (sent.outcome, sent.reason) == ("unknown", "closed")
     assert (later.outcome, later.reason) == ("unknown", "closed")
     assert idle_session.outstanding == 0
@@ -158,7 +158,7 @@ def test_close_during_dial_leaks_nothing(accepted: bool) -> None:
     request = harness.submit(harness.pool.open_session(), OP)
     if accepted:
         harness.nodes[0].accept()
-    harness.end_position()
+    harness.end()
     assert (request.outcome, request.reason) == ("refused", "closed")
 
 
@@ -222,4 +222,4 @@ def test_batch_is_retried_before_later_batches(
         assert resent.seq == request.seq
         node.send(OpBatchReply(resent.client, resent.seq, (1,)))
         assert request.outcome == "ok"
-    harness.end_position()
+    harness.end()

@@ -156,4 +156,4 @@ def test_every_request_completes_once_with_correct_outcome(rng: Random, steps: i
         assert session.outstanding == 0
     for connection in cluster.harness.pool._connections.values():
         assert cluster.harness.pool.get_oldest_pending_ns(connection) is None
-    cluster.harness.end_position()
+    cluster.harness.end()

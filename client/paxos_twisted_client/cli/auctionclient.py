@@ -35,7 +35,7 @@ OPTION_ALIASES: Final = CLIENT_ALIASES | {"-id": OptionAlias("--id"), "-uid": Op
     "--count", type=click.IntRange(1, BENCH_CLIENTS_MAX), default=10, show_default=True, help="Number of bidders."
 )
 @click.option(
-    "--every",
+    "--interval",
     "interval",
     type=DurationType(),
     default=0.5,
@@ -57,10 +57,16 @@ def bidders(settings: ClientSettings, /, count: int, interval: float, seed: int 
     async def run(reactor: Any) -> int:
         pools = [make_pool(reactor) for _ in range(count)]
         auto_bidders = [
-            Bidder(reactor, pool, AUCTION_CLI.auction, f"{AUCTION_CLI.bidder}-{index + 1}" if count > 1 else AUCTION_CLI.bidder,
-                   interval, Random(rng.randrange(2**62)))
+            Bidder(
+                reactor,
+                pool,
+                AUCTION_CLI.auction,
+                f"{AUCTION_CLI.bidder}-{index + 1}" if count > 1 else AUCTION_CLI.bidder,
+                interval,
+                Random(rng.randrange(2**62)),
+            )
             for index, pool in enumerate(pools)
-        ]  # fmt: skip
+        ]
         await gatherResults([Deferred.fromCoroutine(bidder.run()) for bidder in auto_bidders])
         final_status = await pools[0].open_session().call(Status(AUCTION_CLI.auction))
         for pool in pools:
@@ -77,8 +83,9 @@ def bidders(settings: ClientSettings, /, count: int, interval: float, seed: int 
         else:
             click.echo(format_status(final_status.result))
             click.echo(
-                f"{count} bidders made {summary['bids']} bids: {summary['success']} succeeded, {summary['fail']} failed, "
-                f"{summary['exception']} exceptions, {summary['unknown']} without a reply; "
+                f"{count} bidders made {summary['bids']} bids: {summary['success']} succeeded, "
+                f"{summary['fail']} failed, {summary['exception']} exceptions, "
+                f"{summary['unknown']} without a reply; "
                 f"{summary['reconnects']} reconnects"
             )
             for finding in summary["findings"]:
@@ -92,7 +99,7 @@ def bidders(settings: ClientSettings, /, count: int, interval: float, seed: int 
 @cli.command()
 @shared_options
 @AUCTION_CLI.add_identity_options
-@click.option("--every", "interval", type=DurationType(), default=1.0, help="Polling interval.  [default: 1s]")
+@click.option("--interval", type=DurationType(), default=1.0, help="Polling interval.  [default: 1s]")
 @click.pass_obj
 def watch(settings: ClientSettings, /, interval: float, **params: Any) -> None:
     """Poll the auction's status until it closes."""

@@ -70,7 +70,7 @@ class BenchClient:
         self.refused = 0
         self.unknown = 0
         self._bench = bench
-        next_op = bench.app_cli.make_workload(bench.plan.seed, process, bench.plan.workload).next_position
+        next_op = bench.app_cli.make_workload(bench.plan.seed, process, bench.plan.workload).next
         batch = range(bench.plan.batch)
         self._next_op: Callable[[], Any] = (lambda: tuple([next_op() for _ in batch])) if bench.is_batched else next_op
         self._callback = self._on_done  # Avoid creating a bound method for each request.
@@ -152,7 +152,7 @@ class BenchClient:
         """Handle a completion that left fewer requests in flight than planned."""
         bench = self._bench
         if not self.in_flight and request.outcome == OK:
-            self.gap.end_position()
+            self.gap.end()
         if self.completed == bench.plan.requests:
             bench.on_client_done()
         self.fill_window()

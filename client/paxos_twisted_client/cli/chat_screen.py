@@ -162,9 +162,7 @@ class ChatScreen:
                 self._show_error(format_outcome(self._app_cli, request))
                 return
             for room in request.result.rooms:
-                self._show(
-                    Text.assemble("  ", (escape_control_chars(room.name), "bold"), f"  {room.end_position} messages")
-                )
+                self._show(Text.assemble("  ", (escape_control_chars(room.name), "bold"), f"  {room.end} messages"))
             if request.result.is_last_page or not request.result.rooms:
                 return
             after = request.result.rooms[-1].name

@@ -34,7 +34,7 @@ OPTION_ALIASES: Final = CLIENT_ALIASES | {"-uid": OptionAlias("--name")}
 @shared_options
 @CHAT_CLI.add_identity_options
 @click.option("--count", type=click.IntRange(0), default=0, help="Number of messages, or 0 for no limit.  [default: 0]")
-@click.option("--every", "interval", type=DurationType(), default=0.0, help="Delay after each reply.  [default: none]")
+@click.option("--interval", type=DurationType(), default=0.0, help="Delay after each reply.  [default: none]")
 @click.option("--words", type=click.IntRange(1, 100), default=6, show_default=True, help="Words per message.")
 @click.option("--seed", type=int, envvar="PAXOS_SEED", help="Seed for the random words.")
 @click.pass_obj

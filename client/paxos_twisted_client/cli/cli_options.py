@@ -24,8 +24,6 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 DEFAULT_CLUSTER: Final = "local"
 """The default cluster name, matching `paxoscluster up` and `paxosctl config generate`."""
 
-CLEAR: Final = "clear"
-
 LOSS_MAX: Final = 0.9
 """The maximum simulated message loss. Above it, almost no request would complete."""
 
@@ -92,7 +90,7 @@ def shared_options(function: Function) -> Function:
     """Add the shared options to a Click command. They are accepted both before and after a subcommand."""
     defaults = Timeouts()
     options = [
-        click.option("--nodes", metavar="HOST:PORT,…", help="Addresses of the nodes.  [env: PAXOS_NODES]"),
+        click.option("--endpoints", metavar="HOST:PORT,…", help="Addresses of the nodes.  [env: PAXOS_ENDPOINTS]"),
         click.option(
             "-c",
             "--config",
@@ -100,13 +98,20 @@ def shared_options(function: Function) -> Function:
             help=f"Cluster configuration file. Default: {DEFAULT_CONFIG_HELP}.  [env: PAXOS_CONFIG]",
         ),
         click.option(
-            "--cluster", help=f"Name of the cluster, with --nodes. Default: {DEFAULT_CLUSTER}.  [env: PAXOS_CLUSTER]"
+            "--cluster",
+            help=f"Name of the cluster, with --endpoints. Default: {DEFAULT_CLUSTER}.  [env: PAXOS_CLUSTER]",
         ),
         click.option(
             "--identity",
             metavar="FILE",
-            help="Your certificate, with its key beside it, or your token. Default: that of certs/ beside the "
-            f"configuration. With --nodes also {CLEAR}: connections are not encrypted.  [env: PAXOS_IDENTITY]",
+            help="Certificate file (with its key in the same directory) or token file. Default: from certs/ next to "
+            "the configuration.  [env: PAXOS_IDENTITY]",
+        ),
+        click.option(
+            "--plaintext",
+            is_flag=True,
+            default=None,
+            help="Connect to --endpoints without TLS.  [env: PAXOS_PLAINTEXT]",
         ),
         click.option("--user", metavar="NAME", help="User name for password authentication."),
         click.option(
@@ -135,11 +140,11 @@ def shared_options(function: Function) -> Function:
             help=f"Timeout for blocked writes. Default: {defaults.write_s:g}s.",
         ),
         click.option(
-            "--stale",
+            "--max-staleness",
             type=StalenessType(),
             help=(
                 "Let any node serve reads that are at most this stale, such as 250ms, 1s or any. With 0, "
-                "reads stay linearizable.  [env: PAXOS_STALE]"
+                "reads stay linearizable.  [env: PAXOS_MAX_STALENESS]"
             ),
         ),
         click.option(
@@ -179,7 +184,7 @@ class ClientSettings:
     @property
     def max_staleness_ms(self) -> int | None:
         """The staleness bound for reads, or None to read from the leader."""
-        value: int | None = self._get_option("stale", StalenessType())
+        value: int | None = self._get_option("max_staleness", StalenessType())
         return value
 
     def get_timeouts(self) -> Timeouts:
@@ -207,8 +212,8 @@ class ClientSettings:
         if path := self._find_config(self._options.get("config"), application):
             return self._target_from_file(path, application)
         raise click.UsageError(
-            f"{CONFIG_NOT_FOUND}. Pass --config FILE or --nodes host:port,host:port, "
-            "set PAXOS_CONFIG or PAXOS_NODES, or start a local cluster: "
+            f"{CONFIG_NOT_FOUND}. Pass --config FILE or --endpoints host:port,host:port, "
+            "set PAXOS_CONFIG or PAXOS_ENDPOINTS, or start a local cluster: "
             f"paxoscluster up --application {application}"
         )
 
@@ -222,13 +227,12 @@ class ClientSettings:
             click.UsageError: The credentials are missing or invalid.
         """
         identity_path = self._get_option("identity")
-        if self._get_endpoints() and identity_path == CLEAR:
+        if self._get_endpoints() and self._is_plaintext():
             return None
         config = self._find_config(self._options.get("config"), self._application)
         if config is None and not identity_path:
             raise click.UsageError(
-                "Which certificate is yours? With --nodes, say --identity FILE; or --identity clear, if the cluster's "
-                "connections are not encrypted"
+                "--endpoints requires --identity FILE, or --plaintext if the cluster does not use TLS"
             )
         try:
             certs = Path() if config is None else read_cluster_file(config).certs
@@ -242,15 +246,25 @@ class ClientSettings:
             click.echo(warning, err=True)
         return identity
 
+    def _is_plaintext(self) -> bool:
+        """Return `--plaintext`, or `PAXOS_PLAINTEXT` unless `--identity` overrides it."""
+        if "identity" not in self._options:
+            return bool(self._get_option("plaintext", click.BOOL))
+        if self._options.get("plaintext"):
+            raise click.UsageError("--identity and --plaintext are mutually exclusive")
+        return False
+
     def _get_endpoints(self) -> str | None:
-        """Return `--nodes`, or `PAXOS_NODES` unless `--config` overrides it."""
-        return self._options.get("nodes") or (None if self._options.get("config") else os.environ.get("PAXOS_NODES"))
+        """Return `--endpoints`, or `PAXOS_ENDPOINTS` unless `--config` overrides it."""
+        return self._options.get("endpoints") or (
+            None if self._options.get("config") else os.environ.get("PAXOS_ENDPOINTS")
+        )
 
     def _target_from_endpoints(self, endpoints: str, application: str) -> ClusterTarget:
         try:
             addresses = parse_addresses(endpoints)
         except ValueError as error:
-            raise click.UsageError(f"--nodes: {error}") from error
+            raise click.UsageError(f"--endpoints: {error}") from error
         return ClusterTarget(self._get_option("cluster") or DEFAULT_CLUSTER, application, addresses)
 
     def _target_from_file(self, path: Path, application: str) -> ClusterTarget:

@@ -69,8 +69,8 @@ BENCH_HELP_PREFIX: Final = "Bench: "
 """The help text prefix that marks an option as benchmark-only."""
 
 SHARED_OPTION_NAMES: Final = (
-    "nodes", "config", "cluster", "identity", "user", "output", "timeout", "dial_timeout", "read_timeout",
-    "write_timeout", "stale", "loss",
+    "endpoints", "config", "cluster", "identity", "plaintext", "user", "output", "timeout", "dial_timeout",
+    "read_timeout", "write_timeout", "max_staleness", "loss",
 )  # fmt: skip
 """The parameter names added by `shared_options`."""
 
@@ -211,7 +211,7 @@ def _bench_options(app_cli: AppCli) -> Callable[[Any], Any]:
             type=click.FloatRange(0, min_open=True),
             help=f"Bench: {units} per second across all clients, sent without waiting for replies (open loop).",
         ),
-        click.option("--share", is_flag=True, help="Bench: all clients share one connection."),
+        click.option("--shared-connection", is_flag=True, help="Bench: all clients share one connection."),
         click.option(
             "--target",
             type=click.Choice(SELECTION_STRATEGIES),
@@ -451,14 +451,16 @@ def _run_bench(app_cli: AppCli, settings: ClientSettings, **params: Any) -> None
     make_pool = make_pool_factory(app_cli, settings)
     resolve_addresses = _make_address_resolver(app_cli, settings, plan)
     if params["history"] and settings.max_staleness_ms:
-        raise click.UsageError("--history cannot be combined with --stale: stale reads are not linearizable")
+        raise click.UsageError("--history cannot be combined with --max-staleness: stale reads are not linearizable")
     history = _open_history(params["history"], app_cli)
     show_progress = sys.stderr.isatty() if params["progress"] is None else params["progress"]
 
     async def run(reactor: Any) -> int:
         address_orders = await resolve_addresses(reactor)
         pools = [
-            make_pool(reactor, order) for _ in range(1 if params["share"] else plan.clients) for order in address_orders
+            make_pool(reactor, order)
+            for _ in range(1 if params["shared_connection"] else plan.clients)
+            for order in address_orders
         ]
         bench = Bench(reactor, pools, plan, app_cli=app_cli, history=history, triggers=triggers)
         exporter = _start_exporter(

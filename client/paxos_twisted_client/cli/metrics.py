@@ -88,7 +88,7 @@ class BenchMetrics(MetricGroup):
         "bankclient_longest_gap_seconds", "Longest time that any client has waited without a reply."
     )
     waiting: float = gauge("bankclient_waiting_seconds", "Longest ongoing wait for a reply across all clients.")
-    in_flight: int = gauge("bankclient_unanswered_requests", "Requests currently in flight.")
+    in_flight: int = gauge("bankclient_requests_in_flight", "Requests currently in flight.")
     clients: int = gauge("bankclient_clients", "Number of clients in the benchmark.")
     phase: dict[str, float] = gauge(
         "bankclient_failover_phase_seconds",

@@ -6,7 +6,7 @@ from rich.console import Console
 from rich.text import Text
 
 from paxos_twisted.apps.cli import BUILTIN_COMMANDS, AppCli, InputError
-from paxos_twisted_client.cli.arguments import UnknownOptionError, parse_prompt_words
+from paxos_twisted_client.cli.arguments import UnknownOptionError, parse_prompt_tokens
 from paxos_twisted_client.cli.command_parser import COMMAND_FIELD, CommandBuilder
 from paxos_twisted_client.cli.statistics import summarize
 from paxos_twisted_client.cli.terminal import PromptCanceledError, Terminal, print_line
@@ -61,7 +61,7 @@ class Repl:
         while True:
             try:
                 line = await self._terminal.read_command()
-                if line is None or not await self._handle_line(parse_prompt_words(self._app_cli.split(line))):
+                if line is None or not await self._handle_line(parse_prompt_tokens(self._app_cli.split(line))):
                     break
             except PromptCanceledError:
                 continue

@@ -87,7 +87,7 @@ class GapMeter:
         self.on_reply(now_ns)
         self._since_ns = since_ns
 
-    def end_position(self) -> None:
+    def end(self) -> None:
         """Mark the client as idle after its last pending request returns a result."""
         self._is_waiting = False
 

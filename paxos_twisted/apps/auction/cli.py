@@ -134,26 +134,49 @@ class AuctionCli(AppCli):
         """A callback, set by the interactive screen, that returns the auction status for the toolbar."""
         self.commands = (
             CliCommand(
-                "bid", (CliArgument("amount", "amount", parse_amount),), self.make_bid, "Bid AMOUNT in AUCTION.", "place a bid",
+                "bid",
+                (CliArgument("amount", "amount", parse_amount),),
+                self.make_bid,
+                "Bid AMOUNT in AUCTION.",
+                "place a bid",
                 optional=(AUCTION_ARGUMENT,),
             ),
             CliCommand(
-                "status", (), self.make_status, "Print the status of AUCTION, and whether you lead or have won.",
-                "show the status", optional=(AUCTION_ARGUMENT,),
+                "status",
+                (),
+                self.make_status,
+                "Print the status of AUCTION, and whether you lead or have won.",
+                "show the status",
+                optional=(AUCTION_ARGUMENT,),
             ),
             CliCommand(
-                "start", (), self.make_start,
+                "start",
+                (),
+                self.make_start,
                 f"Start AUCTION for DURATION. The default is {DEFAULT_DURATION_MS // 1000}s; use 'open' for no "
-"deadline.",
-                "start an auction", optional=(AUCTION_ARGUMENT, CliArgument("duration", "duration", parse_duration_ms)),
+                "deadline.",
+                "start an auction",
+                optional=(AUCTION_ARGUMENT, CliArgument("duration", "duration", parse_duration_ms)),
             ),
-            CliCommand("close", (), self.make_close, "Close AUCTION now.", "close an auction", optional=(AUCTION_ARGUMENT,)),
             CliCommand(
-                "auctions", (), Auctions, "List the auctions, optionally starting after AFTER.", "list the auctions",
+                "close", (), self.make_close, "Close AUCTION now.", "close an auction", optional=(AUCTION_ARGUMENT,)
+            ),
+            CliCommand(
+                "auctions",
+                (),
+                Auctions,
+                "List the auctions, optionally starting after AFTER.",
+                "list the auctions",
                 optional=(CliArgument("after", "start after", str),),
             ),
-            CliCommand("remove", (AUCTION_ARGUMENT,), _make_remove, "Remove AUCTION, which must be closed.", "remove a closed auction"),
-        )  # fmt: skip
+            CliCommand(
+                "remove",
+                (AUCTION_ARGUMENT,),
+                _make_remove,
+                "Remove AUCTION, which must be closed.",
+                "remove a closed auction",
+            ),
+        )
 
     @property
     def completions(self) -> dict[str, str]:
@@ -260,7 +283,7 @@ class AuctionWorkload:
         self._auction, self._status_share = options["auction"], options["status_share"] / 100
         self._amount = 0
 
-    def next_position(self) -> AuctionOp:
+    def next(self) -> AuctionOp:
         if self._rng.random() < self._status_share:
             return Status(self._auction, self._bidder)
         self._amount += self._rng.randrange(1, 20)

@@ -184,7 +184,7 @@ class Auction(msgspec.Struct, array_like=True, gc=False):
     bids: int
     oldest: int
     """The position of the oldest retained event."""
-    end_position: int
+    end: int
     """The position of the next event, at most `AUCTION_EVENTS_MAX` beyond `oldest`."""
 
     @property
@@ -217,8 +217,8 @@ class AuctionHouse(Application):
     delayable_operations = ("bid",)
 
     metrics = (
-        MetricSpec("auction_live", "Open auctions, among the first 10,000 by name."),
-        MetricSpec("auction_known", "Auctions, both open and closed."),
+        MetricSpec("auction_open_auctions", "Open auctions, among the first 10,000 by name."),
+        MetricSpec("auction_auctions", "Auctions, both open and closed."),
         MetricSpec("auction_highest_bid", "Highest bid in any open auction, or 0 if there is none."),
         MetricSpec("auction_end_timestamp_seconds", "Earliest deadline of any open auction, or 0 if there is none."),
         MetricSpec(
@@ -272,12 +272,12 @@ class AuctionHouse(Application):
                 yield self.auctions, name, "a counter or timestamp is out of range"
             if not 0 <= auction.highest <= AUCTION_BID_MAX or len(auction.bidder) > AUCTION_BIDDER_CHARACTERS_MAX:
                 yield self.auctions, name, "invalid highest bid or bidder"
-            if not 0 <= auction.end_position - auction.oldest <= AUCTION_EVENTS_MAX:
+            if not 0 <= auction.end - auction.oldest <= AUCTION_EVENTS_MAX:
                 yield self.auctions, name, f"the position range must span 0 to {AUCTION_EVENTS_MAX} events"
-            keys = [(name, position) for position in range(auction.oldest, auction.end_position)]
+            keys = [(name, position) for position in range(auction.oldest, auction.end)]
             yield from ((self.events, key, "the event is missing") for key in keys if self.events.get(key) is None)
         for (name, position), event in self.events.items():
-            if (parent := self.auctions.get(name)) is None or not parent.oldest <= position < parent.end_position:
+            if (parent := self.auctions.get(name)) is None or not parent.oldest <= position < parent.end:
                 yield self.events, (name, position), "the event is not in any auction's retained range"
             if len(event.bidder) > AUCTION_BIDDER_CHARACTERS_MAX:
                 yield self.events, (name, position), "the bidder name is too long"
@@ -367,9 +367,9 @@ class AuctionHouse(Application):
         if auction is None:
             return max(start, 0), ()
         if start < 0:
-            start = max(auction.end_position + start, 0)
+            start = max(auction.end + start, 0)
         start = max(start, auction.oldest)
-        stop = min(start + limit, auction.end_position)
+        stop = min(start + limit, auction.end)
         return start, [self.events[topic, position] for position in range(start, stop)]
 
     # Operations
@@ -380,7 +380,7 @@ class AuctionHouse(Application):
         if previous is not None and not self._close_if_expired(name, previous, op.timestamp_ms):
             return AuctionError("open")
         if previous is not None:
-            edition, oldest, end = previous.edition + 1, previous.oldest, previous.end_position
+            edition, oldest, end = previous.edition + 1, previous.oldest, previous.end
         else:
             if not is_valid_name(name):
                 return AuctionError("name")
@@ -400,7 +400,7 @@ class AuctionHouse(Application):
             bidder="",
             bids=0,
             oldest=oldest,
-            end_position=end,
+            end=end,
         )
         self.auctions.writable(name)[name] = auction
         if auction.deadline:
@@ -464,11 +464,11 @@ class AuctionHouse(Application):
             return _NOT_FOUND
         if auction.is_live:
             return AuctionError("open")
-        for position in range(auction.oldest, auction.end_position):
+        for position in range(auction.oldest, auction.end):
             self.events.pop((name, position))
         bucket = hash_bucket(name)
         watermarks = self.watermarks.writable(bucket)
-        watermarks[bucket] = max(watermarks.get(bucket, 0), auction.end_position)
+        watermarks[bucket] = max(watermarks.get(bucket, 0), auction.end)
         self.auctions.pop(name)
         return _make_status(name, auction, "")
 
@@ -492,12 +492,12 @@ class AuctionHouse(Application):
         self._append_event("closed", name, auction)
 
     def _append_event(self, kind: Literal["started", "bid", "closed"], name: str, auction: Auction) -> None:
-        key = name, auction.end_position
+        key = name, auction.end
         self.events.writable(key)[key] = AuctionEvent(
             kind, auction.ended or auction.clock, auction.edition, auction.highest, auction.bidder, auction.deadline
         )
-        auction.end_position += 1
-        if auction.end_position - auction.oldest > AUCTION_EVENTS_MAX:
+        auction.end += 1
+        if auction.end - auction.oldest > AUCTION_EVENTS_MAX:
             self.events.pop((name, auction.oldest))
             auction.oldest += 1
 

@@ -19,7 +19,7 @@ class BankWorkload:
         """Seed the generator from the benchmark's `seed` and the client index `process`."""
         self._getrandbits = Random(f"{seed}/{process}").getrandbits
 
-    def next_position(self) -> BankOp:
+    def next(self) -> BankOp:
         """Generate a transaction.
 
         The inlined rejection sampling matches `Random.randrange` but is five times faster.

@@ -108,7 +108,10 @@ class ChatCli(AppCli):
         self.commands = (
             CliCommand(
                 "post",
-                (CliArgument("room", "room", _parse_room), CliArgument("body", "message", _parse_body, accepts_stdin=True, strip_newline=True)),
+                (
+                    CliArgument("room", "room", _parse_room),
+                    CliArgument("body", "message", _parse_body, accepts_stdin=True, strip_newline=True),
+                ),
                 self.make_post,
                 "Post BODY to ROOM. If BODY is omitted, read it from stdin.",
                 "post a message",
@@ -118,7 +121,7 @@ class ChatCli(AppCli):
                 (CliArgument("room", "room", _parse_room),),
                 _make_history,
                 "Print up to COUNT messages from ROOM. Print the latest ones, or begin at position "
-f"START. The maximum COUNT is {CHAT_PAGE_MESSAGES_MAX}.",
+                f"START. The maximum COUNT is {CHAT_PAGE_MESSAGES_MAX}.",
                 "show past messages",
                 optional=(
                     CliArgument("count", "count", _parse_count),
@@ -133,10 +136,14 @@ f"START. The maximum COUNT is {CHAT_PAGE_MESSAGES_MAX}.",
                 "remove a room",
             ),
             CliCommand(
-                "rooms", (), Rooms, "List the rooms, optionally starting after AFTER.", "list the rooms",
+                "rooms",
+                (),
+                Rooms,
+                "List the rooms, optionally starting after AFTER.",
+                "list the rooms",
                 optional=(CliArgument("after", "start after", str),),
             ),
-        )  # fmt: skip
+        )
 
     @property
     def completions(self) -> dict[str, str]:
@@ -158,7 +165,8 @@ f"START. The maximum COUNT is {CHAT_PAGE_MESSAGES_MAX}.",
             case RoomList(rooms=rooms):
                 return (
                     "\n".join(
-                        f"{escape_control_chars(room.name)}\t{room.end_position} messages, latest at {format_time(room.timestamp_ms)}"
+                        f"{escape_control_chars(room.name)}\t{room.end} messages, "
+                        f"latest at {format_time(room.timestamp_ms)}"
                         for room in rooms
                     )
                     or "no rooms"
@@ -172,7 +180,7 @@ f"START. The maximum COUNT is {CHAT_PAGE_MESSAGES_MAX}.",
         """Return the command for the next page, or a notice that older messages were discarded."""
         if isinstance(result, Page):
             next_position = result.first + len(result.messages)
-            if next_position < result.end_position:
+            if next_position < result.end:
                 return (
                     f"next page: history {escape_control_chars(get_room(op))} {CHAT_PAGE_MESSAGES_MAX} {next_position}"
                 )
@@ -248,7 +256,7 @@ class ChatWorkload:
         self._name = f"client-{process + 1}"
         self._room, self._room_count, self._word_count = options["room"], options["rooms"], options["words"]
 
-    def next_position(self) -> Post:
+    def next(self) -> Post:
         index = self._rng.randrange(self._room_count)
         room = self._room if not index else f"{self._room}-{index}"
         return Post(room, secrets.token_bytes(16), self._name, generate_body(self._rng, self._word_count))
@@ -266,7 +274,8 @@ def format_time(timestamp_ms: int) -> str:
 
 def format_message(message: Message) -> str:
     """Format a message as one line, with control characters escaped."""
-    return f"{format_time(message.timestamp_ms)} {escape_control_chars(message.author) or 'anonymous'}: {escape_control_chars(message.body)}"
+    author = escape_control_chars(message.author) or "anonymous"
+    return f"{format_time(message.timestamp_ms)} {author}: {escape_control_chars(message.body)}"
 
 
 def get_room(op: ChatOp) -> str:

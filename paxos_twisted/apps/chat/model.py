@@ -41,7 +41,7 @@ _encode = msgspec.msgpack.Encoder().encode
 class RoomState(NamedTuple):
     """The contents of a room, as far as they can be inferred from the history."""
 
-    end_position: int
+    end: int
     messages: tuple[bytes, ...]
     """The latest messages up to position `end - 1`, each encoded without its timestamp."""
     size: int | None
@@ -50,7 +50,7 @@ class RoomState(NamedTuple):
     @property
     def first(self) -> int:
         """The position of `messages[0]`."""
-        return self.end_position - len(self.messages)
+        return self.end - len(self.messages)
 
 
 EMPTY: Final = RoomState(0, (), 0)
@@ -99,7 +99,7 @@ class ChatModel(CheckerModel[ChatOp, ChatResult]):
         match op:
             case Post():
                 before = state[0]
-                if self._has_removals and isinstance(before, RoomState) and not before.end_position:
+                if self._has_removals and isinstance(before, RoomState) and not before.end:
                     before = RoomState(result.position, (), 0) if isinstance(result, Posted) else ANY
                 room = _step_post(before, op, result)
                 return None if room is None else (room,)
@@ -151,7 +151,7 @@ class ChatModel(CheckerModel[ChatOp, ChatResult]):
         match result:
             case Posted(position):
                 return f"message {position}"
-            case Page(first=first, messages=messages, end_position=end):
+            case Page(first=first, messages=messages, end=end):
                 return f"{len(messages)} messages from position {first}, {end} in total"
             case RoomList(rooms=rooms):
                 return f"{len(rooms)} rooms"
@@ -163,15 +163,15 @@ class ChatModel(CheckerModel[ChatOp, ChatResult]):
     def format_value(self, key: Hashable, value: Hashable) -> str:
         if not isinstance(value, RoomState):
             return f"{key} is unknown"
-        if not value.end_position:
+        if not value.end:
             return f"{key} does not exist"
         last = f", most recently {_format_body(value.messages[-1])}" if value.messages else ""
-        return f"{key} has received {value.end_position} messages{last}"
+        return f"{key} has received {value.end} messages{last}"
 
 
 def _step_post(room: Hashable, op: Post, result: ChatResult | None) -> RoomState | str | None:
     if isinstance(result, ChatError):
-        return room if not isinstance(room, RoomState) or not room.end_position else None  # type: ignore[return-value]
+        return room if not isinstance(room, RoomState) or not room.end else None  # type: ignore[return-value]
     if result is not None and not isinstance(result, Posted):
         return None
     encoded = _encode((op.id, op.author, op.body))
@@ -180,7 +180,7 @@ def _step_post(room: Hashable, op: Post, result: ChatResult | None) -> RoomState
     for position, retained in enumerate(room.messages, room.first):
         if retained.startswith(encoded[: 1 + 2 + 16]):  # Same message ID: a retry from another session.
             return room if result is None or result.position == position else None
-    if result is not None and result.position != room.end_position:
+    if result is not None and result.position != room.end:
         predates_history = room.size is None and result.position < room.first
         return room if predates_history else None
     size = None if room.size is None else room.size + _message_size(encoded)
@@ -191,15 +191,15 @@ def _step_post(room: Hashable, op: Post, result: ChatResult | None) -> RoomState
     ):
         size = None if size is None else size - _message_size(messages[evicted])
         evicted += 1
-    return RoomState(room.end_position + 1, messages[evicted:], size)
+    return RoomState(room.end + 1, messages[evicted:], size)
 
 
 def _step_remove(room: Hashable, result: ChatResult | None) -> State | None:
     if isinstance(result, ChatError):
-        return (room,) if not isinstance(room, RoomState) or not room.end_position else None
+        return (room,) if not isinstance(room, RoomState) or not room.end else None
     if isinstance(result, Removed) and isinstance(room, RoomState):
         count = len(room.messages)
-        if not room.end_position or (result.messages != count if room.size is not None else result.messages < count):
+        if not room.end or (result.messages != count if room.size is not None else result.messages < count):
             return None
     return (EMPTY,) if result is None or isinstance(result, Removed) else None
 
@@ -212,15 +212,15 @@ def _step_history(room: Hashable, op: History, result: ChatResult | None) -> Roo
     observed = tuple(_encode((message.id, message.author, message.body)) for message in result.messages)
     stop = result.first + len(observed)
     if not isinstance(room, RoomState):
-        is_complete = result.first == result.oldest and stop == result.end_position
+        is_complete = result.first == result.oldest and stop == result.end
         return RoomState(
-            result.end_position,
-            observed if stop == result.end_position else (),
+            result.end,
+            observed if stop == result.end else (),
             sum(map(_message_size, observed)) if is_complete else None,
         )
-    if result.end_position != room.end_position or (room.size is not None and result.oldest != room.first):
+    if result.end != room.end or (room.size is not None and result.oldest != room.first):
         return None
-    low, high = max(result.first, room.first), min(stop, room.end_position)
+    low, high = max(result.first, room.first), min(stop, room.end)
     if (
         low < high
         and observed[low - result.first : high - result.first] != room.messages[low - room.first : high - room.first]
@@ -231,8 +231,8 @@ def _step_history(room: Hashable, op: History, result: ChatResult | None) -> Roo
 
 def _matches_summary(room: RoomState, summary: RoomSummary | None) -> bool:
     if summary is None:
-        return not room.end_position
-    return summary.end_position == room.end_position > 0 and (room.size is None or summary.oldest == room.first)
+        return not room.end
+    return summary.end == room.end > 0 and (room.size is None or summary.oldest == room.first)
 
 
 def _validate_result(op: ChatOp, result: ChatResult) -> str | None:
@@ -246,7 +246,7 @@ def _validate_result(op: ChatOp, result: ChatResult) -> str | None:
             if names != sorted(set(names)) or any(name <= op.after for name in names):
                 return "the rooms are unsorted or outside the requested range"
             if len(names) > CHAT_ROOMS_LISTED_MAX or any(
-                not 0 <= summary.oldest < summary.end_position for summary in result.rooms
+                not 0 <= summary.oldest < summary.end for summary in result.rooms
             ):
                 return "the listing is too long or has invalid positions"
             return None
@@ -255,18 +255,14 @@ def _validate_result(op: ChatOp, result: ChatResult) -> str | None:
 
 
 def _validate_page(op: History, page: Page) -> str | None:
-    start = max(page.end_position + op.start, 0) if op.start < 0 else op.start
+    start = max(page.end + op.start, 0) if op.start < 0 else op.start
     start = max(start, page.oldest)
     count = len(page.messages)
-    if not 0 <= page.oldest <= page.end_position:
+    if not 0 <= page.oldest <= page.end:
         return "the room's position range is invalid"
     if page.first != start:
         return f"the page should start at position {start}"
-    if (
-        count > op.limit
-        or (count and page.first + count > page.end_position)
-        or (not count and start < page.end_position)
-    ):
+    if count > op.limit or (count and page.first + count > page.end) or (not count and start < page.end):
         return "the page length is invalid"
     return None
 

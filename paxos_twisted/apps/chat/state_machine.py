@@ -94,7 +94,7 @@ class Page(msgspec.Struct, array_like=True, tag=1, frozen=True):
     messages: tuple[Message, ...]
     oldest: int
     """The position of the room's oldest retained message."""
-    end_position: int
+    end: int
     """The position that the room's next message will get."""
 
 
@@ -103,7 +103,7 @@ class RoomSummary(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     name: str
     oldest: int
-    end_position: int
+    end: int
     timestamp_ms: int
     """The proposal time of the room's latest message, in Unix milliseconds."""
 
@@ -137,7 +137,7 @@ class Room(msgspec.Struct, array_like=True, gc=False):
 
     oldest: int
     """The position of the oldest retained message."""
-    end_position: int
+    end: int
     """The position of the next message. It is never less than `oldest`."""
     bytes: int
     """The sum of `message_size` over the retained messages."""
@@ -188,16 +188,16 @@ class Chat(Application):
         for name, room in self.rooms.items():
             if not (0 < len(name) <= CHAT_ROOM_CHARACTERS_MAX and is_valid_name(name)):
                 yield self.rooms, name, "invalid room name"
-            if not (are_valid_counters(room.oldest) and 0 <= room.end_position - room.oldest <= CHAT_ROOM_MESSAGES_MAX):
+            if not (are_valid_counters(room.oldest) and 0 <= room.end - room.oldest <= CHAT_ROOM_MESSAGES_MAX):
                 yield self.rooms, name, f"the position range must span 0 to {CHAT_ROOM_MESSAGES_MAX} messages"
-            keys = [(name, position) for position in range(room.oldest, room.end_position)]
+            keys = [(name, position) for position in range(room.oldest, room.end)]
             yield from (
                 (self.messages, key, "the message is missing") for key in keys if self.messages.get(key) is None
             )
             if room.bytes != (size := sum(message_size(self.messages[key]) for key in keys)):
                 yield self.rooms, name, f"the recorded size is {room.bytes} bytes, but the messages total {size}"
         for (name, position), message in self.messages.items():
-            if (parent := self.rooms.get(name)) is None or not parent.oldest <= position < parent.end_position:
+            if (parent := self.rooms.get(name)) is None or not parent.oldest <= position < parent.end:
                 yield self.messages, (name, position), "the message is not in any room's retained range"
             if self.ids.get((name, message.id)) != position:
                 yield self.messages, (name, position), "the ids table has no matching position"
@@ -239,7 +239,7 @@ class Chat(Application):
         if type(op) is not Post:
             return False
         room = self.rooms.get(op.room)
-        if room is None or room.end_position - room.oldest >= CHAT_ROOM_MESSAGES_MAX:
+        if room is None or room.end - room.oldest >= CHAT_ROOM_MESSAGES_MAX:
             return room is None
         return room.bytes + message_size(Message(op.id, op.timestamp_ms, op.author, op.body)) <= CHAT_ROOM_BYTES_MAX
 
@@ -279,9 +279,9 @@ class Chat(Application):
         if room is None:
             return max(start, 0), ()
         if start < 0:
-            start = max(room.end_position + start, 0)
+            start = max(room.end + start, 0)
         start = max(start, room.oldest)
-        stop = min(start + limit, room.end_position)
+        stop = min(start + limit, room.end)
         return start, [self.messages[topic, position] for position in range(start, stop)]
 
     def _post(self, op: Post) -> Posted | ChatError:
@@ -296,16 +296,16 @@ class Chat(Application):
             first = self.watermark.get(0) or 0
             self.rooms.writable(name)[name] = room = Room(first, first, 0, 0)
         message = Message(op.id, op.timestamp_ms, op.author, op.body)
-        position = room.end_position
+        position = room.end
         self.messages.writable((name, position))[name, position] = message
         self.ids.writable((name, op.id))[name, op.id] = position
-        room.end_position += 1
+        room.end += 1
         size = message_size(message)
         room.bytes += size
         self.total_bytes += size
         room.timestamp_ms = op.timestamp_ms
         while room.oldest < position and (
-            room.end_position - room.oldest > CHAT_ROOM_MESSAGES_MAX or room.bytes > CHAT_ROOM_BYTES_MAX
+            room.end - room.oldest > CHAT_ROOM_MESSAGES_MAX or room.bytes > CHAT_ROOM_BYTES_MAX
         ):
             self._evict_oldest(name, room)
         self.post_count += 1
@@ -316,10 +316,10 @@ class Chat(Application):
         room = self.rooms.get_for_update(name)
         if room is None:
             return ChatError("unknown")
-        count = room.end_position - room.oldest
+        count = room.end - room.oldest
         for _ in range(count):
             self._evict_oldest(name, room)
-        self.watermark.writable(0)[0] = max(self.watermark.get(0) or 0, room.end_position)
+        self.watermark.writable(0)[0] = max(self.watermark.get(0) or 0, room.end)
         self.rooms.pop(name)
         return Removed(count)
 
@@ -343,13 +343,13 @@ class Chat(Application):
             if count and size > CHAT_PAGE_BYTES:
                 break
             count += 1
-        return Page(first, tuple(messages[:count]), room.oldest, room.end_position)
+        return Page(first, tuple(messages[:count]), room.oldest, room.end)
 
     def _list(self, op: Rooms) -> RoomList:
         remaining = (row for row in self.rooms.scan(op.after) if row[0] != op.after)
         summaries = tuple(
             [
-                RoomSummary(name, room.oldest, room.end_position, room.timestamp_ms)
+                RoomSummary(name, room.oldest, room.end, room.timestamp_ms)
                 for name, room in islice(remaining, CHAT_ROOMS_LISTED_MAX)
             ]
         )

@@ -194,7 +194,8 @@ class KvModel(CheckerModel[KvOp, KvResult]):
             case CompareFailed(existed):
                 return "not set: value differs" if existed else "not set: key not found"
             case Page(pairs, more):
-                return f"{_format_entries(f'{key}={_abbreviate(value)}' for key, value in pairs)}{' and more' if more else ''}"
+                entries = _format_entries(f"{key}={_abbreviate(value)}" for key, value in pairs)
+                return f"{entries} and more" if more else entries
             case InvalidArgument():
                 return f"rejected: {format_kv_error(op, result)}"
 

@@ -45,7 +45,7 @@ class KvWorkload:
         self._write_count = 0
         self._last_write: tuple[str, bytes] | None = None
 
-    def next_position(self) -> KvOp:
+    def next(self) -> KvOp:
         (kind,) = self._rng.choices(self._kinds, self._shares)
         match kind:
             case "get":

@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 from paxos_twisted_client.cli import kvclient
-from paxos_twisted_client.cli.arguments import parse_prompt_words, parse_slash_command
+from paxos_twisted_client.cli.arguments import parse_prompt_tokens, parse_slash_command
 from tests.relaxed_timeouts import program_argv
 
 PROGRAMS = [
@@ -71,7 +71,7 @@ def test_values_may_start_with_a_dash(line: str, expected: dict[str, object]) ->
 
 
 def test_prompt_values_may_start_with_a_dash() -> None:
-    assert parse_prompt_words(["cas", "-1", "--", "--all", "--"]) == ["cas", "-1", "--all", "--"]
+    assert parse_prompt_tokens(["cas", "-1", "--", "--all", "--"]) == ["cas", "-1", "--all", "--"]
     assert parse_slash_command("/join -- --all") == ("/join", "--all")
     assert parse_slash_command("try --help") == ("try", "--help")
 
@@ -83,7 +83,7 @@ def test_prompt_values_may_start_with_a_dash() -> None:
 )
 def test_prompt_rejects_unknown_options(name: str, command: str, tmp_path: Path) -> None:
     result = subprocess.run(
-        [*program_argv(name), "--nodes", "127.0.0.1:1", "--identity", "clear"],
+        [*program_argv(name), "--endpoints", "127.0.0.1:1", "--plaintext"],
         input=f"{command} --bogus\n",
         cwd=tmp_path,
         capture_output=True,

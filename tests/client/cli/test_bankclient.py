@@ -17,7 +17,7 @@ COMMAND_ARGUMENTS = {
 @pytest.fixture(autouse=True)
 def isolated_environment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.chdir(tmp_path)
-    for name in ("PAXOS_NODES", "PAXOS_CONFIG", "PAXOS_TIMEOUT", "PAXOS_OUTPUT"):
+    for name in ("PAXOS_ENDPOINTS", "PAXOS_CONFIG", "PAXOS_TIMEOUT", "PAXOS_OUTPUT"):
         monkeypatch.delenv(name, raising=False)
 
 
@@ -28,7 +28,7 @@ def run(*arguments: str) -> Result:
 def test_help_lists_commands_and_exit_codes() -> None:
     result = run("--help")
     assert result.exit_code == 0
-    for expected in (*COMMAND_ARGUMENTS, "--bench", "--history", "--seed", "PAXOS_NODES", "Exit codes:"):
+    for expected in (*COMMAND_ARGUMENTS, "--bench", "--history", "--seed", "PAXOS_ENDPOINTS", "Exit codes:"):
         assert expected in result.stdout
 
 
@@ -64,7 +64,9 @@ def test_subcommand_is_completed(monkeypatch: pytest.MonkeyPatch) -> None:
         pytest.param((), "no cluster.yml found", id="no cluster for manual mode"),
         pytest.param(("--bench",), "no cluster.yml found", id="no cluster for a benchmark"),
         pytest.param(
-            ("balance", "17", "--nodes", "x"), '--nodes: "x" has no port; write host:port', id="an address is wrong"
+            ("balance", "17", "--endpoints", "x"),
+            '--endpoints: "x" has no port; expected host:port',
+            id="an address is wrong",
         ),
         pytest.param(
             ("balance", "17", "--config", "no.yml"), "no.yml: No such file or directory", id="there is no such file"
@@ -73,21 +75,30 @@ def test_subcommand_is_completed(monkeypatch: pytest.MonkeyPatch) -> None:
         pytest.param(("balance",), "Missing argument 'ACCOUNT'", id="no account"),
         pytest.param(("deposit", "17"), "Missing argument 'AMOUNT'", id="no amount"),
         pytest.param(("deposit", "17", "1", "2"), "unexpected extra argument", id="extra argument"),
-        pytest.param(("deposit", "x", "1", "--nodes", "a:1"), "account: 'x' is not an integer", id="not a number"),
-        pytest.param(("balance", "-1", "--nodes", "a:1"), "account: -1 is not an account number", id="a wrong account"),
+        pytest.param(("deposit", "x", "1", "--endpoints", "a:1"), "account: 'x' is not an integer", id="not a number"),
+        pytest.param(
+            ("balance", "-1", "--endpoints", "a:1"), "account: -1 is not an account number", id="a wrong account"
+        ),
         pytest.param(("balance", "1", "--timeout", "5"), "'5' is not a duration", id="a duration without a unit"),
         pytest.param(
             ("--bench", "balance", "1"), "--bench and balance are mutually exclusive", id="bench with a command"
         ),
+        pytest.param(
+            ("--plaintext", "balance", "1", "--endpoints", "a:1", "--identity", "ann.crt"),
+            "--identity and --plaintext are mutually exclusive",
+            id="plaintext with identity",
+        ),
         pytest.param(("-n", "5"), "-n requires --bench", id="count without bench"),
-        pytest.param(("--share", "balance", "1"), "--share requires --bench", id="bench option"),
+        pytest.param(
+            ("--shared-connection", "balance", "1"), "--shared-connection requires --bench", id="bench option"
+        ),
         pytest.param(("--bench", "-n", "0"), "0 is not in the range", id="no requests"),
         pytest.param(("--bench", "--rate", "0"), "0.0 is not in the range", id="no rate"),
         pytest.param(
-            ("--bench", "--at", "5", "--nodes", "a:1"), "--at and --run must be paired", id="incomplete trigger"
+            ("--bench", "--at", "5", "--endpoints", "a:1"), "--at and --run must be paired", id="incomplete trigger"
         ),
         pytest.param(
-            ("--bench", "--nodes", "a:1", "--identity", "clear", "--history", "no/such/directory"),
+            ("--bench", "--endpoints", "a:1", "--plaintext", "--history", "no/such/directory"),
             "--history no/such/directory: No such file",
             id="a history that cannot be written",
         ),
@@ -102,6 +113,6 @@ def test_invalid_arguments(arguments: tuple[str, ...], message: str) -> None:
 
 def test_invalid_environment_variable_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PAXOS_TIMEOUT", "soon")
-    result = run("balance", "1", "--nodes", "a:1", "--identity", "clear")
+    result = run("balance", "1", "--endpoints", "a:1", "--plaintext")
     assert result.exit_code == 2
     assert "PAXOS_TIMEOUT: 'soon' is not a duration" in result.stderr

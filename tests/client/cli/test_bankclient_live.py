@@ -85,7 +85,7 @@ def server(tmp_path: Path) -> Iterator[ServerProcess]:
 
 def make_env(home: Path, **extra_env: str) -> dict[str, str]:
     base_env = {name: value for name, value in os.environ.items() if not name.startswith(("PAXOS_", "XDG_"))}
-    return base_env | {"HOME": str(home), "NO_COLOR": "1", "COLUMNS": "80", "PAXOS_IDENTITY": "clear"} | extra_env
+    return base_env | {"HOME": str(home), "NO_COLOR": "1", "COLUMNS": "80", "PAXOS_PLAINTEXT": "1"} | extra_env
 
 
 def run(home: Path, *arguments: str, stdin: str = "", **extra_env: str) -> "subprocess.CompletedProcess[str]":
@@ -130,7 +130,7 @@ def test_transaction_output_and_exit_codes(server: ServerProcess, tmp_path: Path
         ),
         (("deposit", "17", "-5"), 1, "", "rejected: cannot deposit a negative amount (-5)\n"),
     ]:
-        result = run(tmp_path, *arguments, PAXOS_NODES=server.endpoints())
+        result = run(tmp_path, *arguments, PAXOS_ENDPOINTS=server.endpoints())
         assert (result.returncode, result.stdout, result.stderr) == (code, out, err)
 
 
@@ -164,19 +164,21 @@ def test_transaction_output_and_exit_codes(server: ServerProcess, tmp_path: Path
 def test_output_error_after_transaction(
     server: ServerProcess, tmp_path: Path, arguments: str, stdout: str, code: int, err: str
 ) -> None:
-    result = run_in_bash(tmp_path, f"bankclient {arguments} --nodes {server.endpoints()} {stdout}")
+    result = run_in_bash(tmp_path, f"bankclient {arguments} --endpoints {server.endpoints()} {stdout}")
     assert (result.returncode, result.stderr) == (code, err)
     assert server.stop_and_get_totals()["commands"] == 1
 
 
 def test_output_error_stops_piped_commands(server: ServerProcess, tmp_path: Path) -> None:
-    result = run_in_bash(tmp_path, f"yes deposit 17 1 | head -9 | bankclient --nodes {server.endpoints()} >/dev/full")
+    result = run_in_bash(
+        tmp_path, f"yes deposit 17 1 | head -9 | bankclient --endpoints {server.endpoints()} >/dev/full"
+    )
     assert (result.returncode, result.stderr) == (5, f"stopped: the last result {DISK_FULL_MESSAGE}")
     assert server.stop_and_get_totals()["commands"] == 1
 
 
 def test_json_output(server: ServerProcess, tmp_path: Path) -> None:
-    result = run(tmp_path, "transfer", "1", "2", "5", "--nodes", server.endpoints(), "--output", "json")
+    result = run(tmp_path, "transfer", "1", "2", "5", "--endpoints", server.endpoints(), "--output", "json")
     output = json.loads(result.stdout)
     assert result.returncode == 1
     assert output["outcome"] == "ok"
@@ -189,7 +191,7 @@ def test_json_output(server: ServerProcess, tmp_path: Path) -> None:
 
 def test_unreachable_cluster_times_out(server: ServerProcess, tmp_path: Path) -> None:
     server.send_commands("1 down", "2 down", "3 down")
-    result = run(tmp_path, "balance", "17", "--timeout", "2s", "--nodes", server.endpoints())
+    result = run(tmp_path, "balance", "17", "--timeout", "2s", "--endpoints", server.endpoints())
     assert result.returncode == 4
     assert result.stdout == ""
     assert re.fullmatch(r"not applied: no reply within 2 s \(127\.0\.0\.1:\d+: .*refused.*\)\n", result.stderr)
@@ -197,21 +199,25 @@ def test_unreachable_cluster_times_out(server: ServerProcess, tmp_path: Path) ->
 
 def test_unresponsive_cluster_gives_unknown_outcome(server: ServerProcess, tmp_path: Path) -> None:
     server.send_commands("1 no-reply", "2 no-reply", "3 no-reply")
-    result = run(tmp_path, "deposit", "17", "1", "--timeout", "2s", "--nodes", server.endpoints(), "--output", "json")
+    result = run(
+        tmp_path, "deposit", "17", "1", "--timeout", "2s", "--endpoints", server.endpoints(), "--output", "json"
+    )
     assert result.returncode == 4
     assert json.loads(result.stdout)["outcome"] == "unknown"
 
 
 def test_wrong_cluster_fails_immediately(server: ServerProcess, tmp_path: Path) -> None:
     """The request timeout exceeds the test's timeout, so waiting for it would fail the test."""
-    result = run(tmp_path, "balance", "17", "--cluster", "other", "--timeout", "1000s", "--nodes", server.endpoints())
+    result = run(
+        tmp_path, "balance", "17", "--cluster", "other", "--timeout", "1000s", "--endpoints", server.endpoints()
+    )
     assert result.returncode == 1
     assert "this is cluster 'local', not 'other'" in result.stderr
 
 
 def test_cluster_file(server: ServerProcess, tmp_path: Path) -> None:
     nodes = "".join(f"  - {{id: {number}, address: {server.address(number)}}}\n" for number in (3, 2, 1))
-    (tmp_path / "cluster.yml").write_text(f"cluster: local\napplication: bank\nsecurity: clear\nnodes:\n{nodes}")
+    (tmp_path / "cluster.yml").write_text(f"cluster: local\napplication: bank\nsecurity: plaintext\nnodes:\n{nodes}")
     assert run(tmp_path, "deposit", "1", "7").stdout == "account 1: balance 7\n", "found in the working directory"
     other_dir = tmp_path / "elsewhere"
     other_dir.mkdir()
@@ -244,7 +250,7 @@ def run_bench(home: Path, *arguments: str, **extra_env: str) -> tuple[int, dict[
 )
 def test_bench_fails_over(server: ServerProcess, tmp_path: Path, mode: str, causes: set[str]) -> None:
     server.send_commands("2 lead", f"1 {mode}")
-    code, report = run_bench(tmp_path, "-n", "50", "--nodes", server.endpoints())
+    code, report = run_bench(tmp_path, "-n", "50", "--endpoints", server.endpoints())
     assert code == 0
     assert report["together"]["answered"] == 50
     assert {cause for cause, count in report["reconnects"].items() if count} == causes
@@ -258,7 +264,7 @@ def test_bench_fails_over(server: ServerProcess, tmp_path: Path, mode: str, caus
 def test_bench_leaves_unresponsive_node(server: ServerProcess, tmp_path: Path, mode: str, timeout_kind: str) -> None:
     """Only the first reconnect is checked, because the next node may also time out on a busy host."""
     server.send_commands("2 lead", f"1 {mode}")
-    code, report = run_bench(tmp_path, "-n", "50", "--nodes", server.endpoints(), f"--{timeout_kind}-timeout=200ms")
+    code, report = run_bench(tmp_path, "-n", "50", "--endpoints", server.endpoints(), f"--{timeout_kind}-timeout=200ms")
     assert (code, report["together"]["answered"], server.stop_and_get_totals()["commands"]) == (0, 50, 50)
     assert (report["moves"][0]["address"], report["moves"][0]["cause"]) == (
         server.address(1),
@@ -315,7 +321,7 @@ def test_dial_timeout_triggers_failover(server: ServerProcess, tmp_path: Path) -
             fillers.append(filler)
         address = f"127.0.0.1:{listener.getsockname()[1]}"
         code, report = run_bench(
-            tmp_path, "-n", "20", "--nodes", f"{address},{server.endpoints(1)}", "--dial-timeout=200ms"
+            tmp_path, "-n", "20", "--endpoints", f"{address},{server.endpoints(1)}", "--dial-timeout=200ms"
         )
         for filler in fillers:
             filler.close()
@@ -339,8 +345,8 @@ def test_commands_apply_exactly_once_across_leader_crash(
     total = clients * 500
     server.send_commands(f"1 {total // 2 + 100}")  # Keep the benchmark from finishing before the trigger runs.
     code, report = run_bench(
-        tmp_path, "-n", "500", "--clients", str(clients), "--outstanding", str(outstanding), *(["--share"] * share),
-        "--nodes", server.endpoints(), "--history", str(history),
+        tmp_path, "-n", "500", "--clients", str(clients), "--outstanding", str(outstanding),
+        *(["--shared-connection"] * share), "--endpoints", server.endpoints(), "--history", str(history),
         "--at", str(total // 2), "--run", f"printf '2 lead\\n1 down\\n' > {server.control}",
     )  # fmt: skip
     assert code == 0
@@ -367,7 +373,7 @@ def test_commands_apply_exactly_once_across_leader_crash(
 @pytest.mark.parametrize("signum", [signal.SIGINT, signal.SIGTERM])
 def test_interrupted_bench_prints_partial_report(server: ServerProcess, tmp_path: Path, signum: int) -> None:
     with subprocess.Popen(
-        [*BANKCLIENT, "--bench", "-n", "10000000", "--nodes", server.endpoints(), "--output", "json"],
+        [*BANKCLIENT, "--bench", "-n", "10000000", "--endpoints", server.endpoints(), "--output", "json"],
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
@@ -385,7 +391,7 @@ def test_interrupted_bench_prints_partial_report(server: ServerProcess, tmp_path
 def test_interrupted_transaction_exits_with_130(server: ServerProcess, tmp_path: Path, signum: int) -> None:
     server.send_commands("1 no-reply")
     with subprocess.Popen(
-        [*BANKCLIENT, "deposit", "17", "1", "--nodes", server.endpoints(1)],
+        [*BANKCLIENT, "deposit", "17", "1", "--endpoints", server.endpoints(1)],
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
@@ -415,7 +421,7 @@ def wait_for_traffic(
 @pytest.mark.parametrize("requests", [pytest.param(5, id="on close"), pytest.param(100_000, id="mid-run")])
 def test_history_write_error_stops_bench(server: ServerProcess, tmp_path: Path, requests: int) -> None:
     arguments = ["--bench", "-n", str(requests), "--clients", "4", "--outstanding", "50", "--history", "/dev/full"]
-    result = run(tmp_path, *arguments, "--nodes", server.endpoints(), "--output", "json")
+    result = run(tmp_path, *arguments, "--endpoints", server.endpoints(), "--output", "json")
     assert (result.returncode, result.stderr) == (5, "--history /dev/full: No space left on device\n")
     report = json.loads(result.stdout)
     assert report["exit_code"] == 5
@@ -424,7 +430,16 @@ def test_history_write_error_stops_bench(server: ServerProcess, tmp_path: Path, 
 
 def test_report_goes_to_stdout_and_progress_to_stderr(server: ServerProcess, tmp_path: Path) -> None:
     result = run(
-        tmp_path, "--bench", "-n", "100", "--clients", "2", "--progress", "--seed", "1", PAXOS_NODES=server.endpoints()
+        tmp_path,
+        "--bench",
+        "-n",
+        "100",
+        "--clients",
+        "2",
+        "--progress",
+        "--seed",
+        "1",
+        PAXOS_ENDPOINTS=server.endpoints(),
     )
     assert result.returncode == 0
     assert result.stdout.startswith("2 clients x 100 transactions, 1 in flight per client, seed 1")
@@ -435,7 +450,9 @@ def test_report_goes_to_stdout_and_progress_to_stderr(server: ServerProcess, tmp
 
 
 def test_open_loop(server: ServerProcess, tmp_path: Path) -> None:
-    code, report = run_bench(tmp_path, "-n", "100", "--clients", "2", "--rate", "1000", "--nodes", server.endpoints())
+    code, report = run_bench(
+        tmp_path, "-n", "100", "--clients", "2", "--rate", "1000", "--endpoints", server.endpoints()
+    )
     assert code == 0
     assert report["seconds"] > 0.19
     assert report["methods"]["rtt"] == "from the time at which a request was due"
@@ -446,7 +463,7 @@ def test_open_loop(server: ServerProcess, tmp_path: Path) -> None:
 
 def test_piped_commands(server: ServerProcess, tmp_path: Path) -> None:
     lines = "# comment\ndeposit 17 100\n\nwithdraw\n17\n30\nb 17\n17\nbalance\n"
-    result = run(tmp_path, stdin=lines, PAXOS_NODES=server.endpoints())
+    result = run(tmp_path, stdin=lines, PAXOS_ENDPOINTS=server.endpoints())
     assert (result.returncode, result.stderr) == (0, "")
     assert result.stdout.splitlines() == [
         "account 17: balance 100",
@@ -460,7 +477,7 @@ def test_piped_commands_with_errors(server: ServerProcess, tmp_path: Path) -> No
     result = run(
         tmp_path,
         stdin="deposit 17 100\nwithdraw 17 101\nfrobnicate\nquit\ndeposit 1 1\n",
-        PAXOS_NODES=server.endpoints(),
+        PAXOS_ENDPOINTS=server.endpoints(),
     )
     assert result.returncode == 1
     assert result.stdout == "account 17: balance 100\n"
@@ -472,7 +489,9 @@ def test_piped_commands_with_errors(server: ServerProcess, tmp_path: Path) -> No
 
 def test_invalid_utf8_affects_only_its_line(server: ServerProcess, tmp_path: Path) -> None:
     lines = "deposit \\xff 1\\ndeposit 17 1\\n"
-    result = run_in_bash(tmp_path, f"printf '{lines}' | PYTHONIOENCODING=utf-8 bankclient --nodes {server.endpoints()}")
+    result = run_in_bash(
+        tmp_path, f"printf '{lines}' | PYTHONIOENCODING=utf-8 bankclient --endpoints {server.endpoints()}"
+    )
     assert (result.returncode, result.stdout) == (1, "account 17: balance 1\n")
     assert "is not an integer" in result.stderr
 
@@ -482,7 +501,7 @@ def test_commands_from_file_with_json_output(server: ServerProcess, tmp_path: Pa
     lines.write_text("deposit 1 5\nbalance 1\n")
     with lines.open() as stdin:
         result = subprocess.run(
-            [*BANKCLIENT, "--nodes", server.endpoints(), "--output", "json"],
+            [*BANKCLIENT, "--endpoints", server.endpoints(), "--output", "json"],
             stdin=stdin, capture_output=True, text=True, timeout=TIMEOUT_S, env=make_env(tmp_path), check=False,
         )  # fmt: skip
     assert [json.loads(line)["result"]["balance"] for line in result.stdout.splitlines()] == [5, 5]
@@ -494,7 +513,7 @@ def spawn_repl(server: ServerProcess, tmp_path: Path) -> Iterator[Callable[..., 
 
     def start(*numbers: int) -> Any:
         child = pexpect.spawn(
-            BANKCLIENT[0], [*BANKCLIENT[1:], "--nodes", server.endpoints(*numbers)],
+            BANKCLIENT[0], [*BANKCLIENT[1:], "--endpoints", server.endpoints(*numbers)],
             env=make_env(tmp_path, TERM="xterm", PROMPT_TOOLKIT_NO_CPR="1"), encoding="utf-8",
             timeout=TIMEOUT_S, dimensions=(24, 100),
         )  # fmt: skip

@@ -83,14 +83,14 @@ def test_each_client_sends_requests_sequentially() -> None:
     assert report["together"]["rejected_by_bank"] == 12
     assert report["clients"][0]["rtt_ms"]["median"] == 2.0
     assert report["clients"][0]["rtt_ms"]["count"] == 20
-    scenario.harness.end_position()
+    scenario.harness.end()
 
 
 def test_outstanding_sets_requests_in_flight() -> None:
     scenario = BenchScenario(BenchPlan(requests=30, clients=2, outstanding=8)).run()
     assert scenario.peak_in_flight == 16
     assert len(scenario.received) == 60
-    scenario.harness.end_position()
+    scenario.harness.end()
 
 
 class DelayedFirstReplyScenario(BenchScenario):
@@ -107,7 +107,7 @@ def test_bench_resumes_after_full_window() -> None:
     scenario = DelayedFirstReplyScenario(BenchPlan(requests=OUTSTANDING_MAX + 50, outstanding=100)).run()
     assert scenario.bench.answered == OUTSTANDING_MAX + 50
     assert get_bench_exit_code(scenario.bench) == 0
-    scenario.harness.end_position()
+    scenario.harness.end()
 
 
 def test_seed_determines_transactions() -> None:
@@ -115,7 +115,7 @@ def test_seed_determines_transactions() -> None:
     first, same, other = [[command.op for command in scenario.received] for scenario in runs]
     assert first == same != other
     for scenario in runs:
-        scenario.harness.end_position()
+        scenario.harness.end()
 
 
 def test_open_loop_keeps_rate_despite_slow_replies() -> None:
@@ -125,7 +125,7 @@ def test_open_loop_keeps_rate_despite_slow_replies() -> None:
     report = build_json_report(scenario.bench)
     assert report["together"]["rtt_ms"]["min"] >= 50
     assert report["together"]["rtt_ms"]["max"] < 53
-    scenario.harness.end_position()
+    scenario.harness.end()
 
 
 def test_open_loop_measures_latency_from_due_time() -> None:
@@ -139,7 +139,7 @@ def test_open_loop_measures_latency_from_due_time() -> None:
         scenario.reply(node, command)
     rtts = sorted(scenario.bench.clients[0].rtts_ns)
     assert rtts == pytest.approx([int((0.5 - due / 100) * 1e9) for due in reversed(range(10))])
-    scenario.harness.end_position()
+    scenario.harness.end()
 
 
 def test_triggers_fire_at_exact_counts() -> None:
@@ -161,7 +161,7 @@ def test_triggers_fire_at_exact_counts() -> None:
         (1000, "never", None),
     ]
     assert reported[-1]["time_ns"] is None
-    scenario.harness.end_position()
+    scenario.harness.end()
 
 
 class ShellTriggerScenario(BenchScenario):
@@ -181,7 +181,7 @@ def test_failed_trigger_is_reported() -> None:
         "kill -9 $$ (failed: killed by signal 9)",
     ]
     assert [trigger["exit_code"] for trigger in build_json_report(scenario.bench)["marks"]] == [0, 3, -9]
-    scenario.harness.end_position()
+    scenario.harness.end()
 
 
 def test_history_is_complete_and_chronological() -> None:
@@ -196,7 +196,7 @@ def test_history_is_complete_and_chronological() -> None:
     assert len(invoked) == len(lines) / 2 == 30
     assert sorted(invoked) == sorted(completed)
     assert {line["process"] for line in lines} == {0, 1}
-    scenario.harness.end_position()
+    scenario.harness.end()
 
 
 class RejectionScenario(BenchScenario):
@@ -227,7 +227,7 @@ def test_exit_code(scenario_class: type[BenchScenario], code: int, outcome: str)
     totals = build_json_report(scenario.bench)["together"]
     assert totals["answered"] == 5 - (outcome != "answered")
     assert totals[outcome] >= 1
-    scenario.harness.end_position()
+    scenario.harness.end()
 
 
 class SessionExpiryScenario(BenchScenario):
@@ -254,7 +254,7 @@ def test_expired_session_is_replaced() -> None:
     assert scenario.bench.completed == 9
     assert (client.answered, client.refused + client.unknown) == (6, 3)
     assert len({command.client for command in scenario.received}) == 2
-    scenario.harness.end_position()
+    scenario.harness.end()
 
 
 def test_stopped_bench_reports_partial_results() -> None:
@@ -264,7 +264,7 @@ def test_stopped_bench_reports_partial_results() -> None:
     report = build_json_report(scenario.bench)
     assert 0 < report["together"]["answered"] < 100
     assert report["exit_code"] == 4
-    scenario.harness.end_position()
+    scenario.harness.end()
 
 
 def test_history_write_error_stops_bench() -> None:
@@ -278,7 +278,7 @@ def test_history_write_error_stops_bench() -> None:
     report = build_json_report(scenario.bench)
     assert history.failure == "No space left on device"
     assert 0 < report["together"]["answered"] < 20_000
-    scenario.harness.end_position()
+    scenario.harness.end()
 
 
 def test_longest_gap_reports_timeout_share() -> None:
@@ -296,7 +296,7 @@ def test_longest_gap_reports_timeout_share() -> None:
     assert gap["ms"] == pytest.approx(1100, abs=1)
     assert gap["timeout_share"] == pytest.approx(1 / 1.1, abs=0.01)
     assert build_json_report(scenario.bench)["reconnects"]["timeout_read"] == 1
-    scenario.harness.end_position()
+    scenario.harness.end()
 
 
 def test_table_fits_80_columns_and_json_parses() -> None:
@@ -312,7 +312,7 @@ def test_table_fits_80_columns_and_json_parses() -> None:
     raw = Console(file=io.StringIO())
     print_json(scenario.bench, raw)
     assert json.loads(raw.file.getvalue())["together"]["answered"] == 120  # type: ignore[attr-defined]
-    scenario.harness.end_position()
+    scenario.harness.end()
 
 
 @pytest.mark.parametrize("latency_ms", [153, 1023, 123456])
@@ -327,4 +327,4 @@ def test_large_latencies_fit_80_columns(latency_ms: int) -> None:
     assert [float(cell) for cell in total[1:8]] == [80, *[latency_ms] * 4, 0, latency_ms]
     assert "…" not in output.getvalue()
     assert "80, including 6 declined (e.g. insufficient funds)" in output.getvalue()
-    scenario.harness.end_position()
+    scenario.harness.end()

@@ -145,7 +145,7 @@ def test_notes_describe_pagination_and_eviction() -> None:
 def test_workload_is_reproducible_except_for_ids() -> None:
     options = {"room": "hall", "rooms": 3, "words": 4}
     first, second = ChatWorkload(1, 0, options), ChatWorkload(1, 0, options)
-    pairs = [(first.next_position(), second.next_position()) for _ in range(50)]
+    pairs = [(first.next(), second.next()) for _ in range(50)]
     assert all((a.room, a.author, a.body) == (b.room, b.author, b.body) for a, b in pairs)
     assert len({op.id for pair in pairs for op in pair}) == 100
     assert {a.room for a, _ in pairs} == {"hall", "hall-1", "hall-2"}
@@ -339,12 +339,12 @@ def test_every_command_has_help(cli: Any) -> None:
 
 def test_invalid_name_or_loss_is_rejected(tmp_path: Path) -> None:
     runner = CliRunner()
-    result = runner.invoke(chat_cli, ["--name", "\x1b", "rooms", "--nodes", "127.0.0.1:1"])
+    result = runner.invoke(chat_cli, ["--name", "\x1b", "rooms", "--endpoints", "127.0.0.1:1"])
     assert result.exit_code == 2
     assert "invalid name" in result.output
     result = runner.invoke(chat_cli, ["post", "hall", "hello", "--name", "\x1b"])
     assert "invalid name" in result.output
-    result = runner.invoke(auction_cli, ["status", "--loss", "2", "--nodes", "127.0.0.1:1"])
+    result = runner.invoke(auction_cli, ["status", "--loss", "2", "--endpoints", "127.0.0.1:1"])
     assert result.exit_code == 2
 
 

@@ -55,7 +55,7 @@ def test_listen_exits_on_output_error(cluster: LocalCluster, stdout: str, err: s
 
 
 def test_library_posts_and_subscribes(cluster: LocalCluster) -> None:
-    with connect(cluster.config_path, "chat", timeout_s=60) as chat:
+    with connect(cluster.config_path, "chat", timeout=60) as chat:
         assert [chat.post("lab", "ann", "one"), chat.with_idempotency_key("two").post("lab", "ann", "two")] == [0, 1]
         assert chat.with_idempotency_key("two").post("lab", "ann", "two") == 1
         messages = chat.subscribe("lab", 0)

@@ -43,7 +43,7 @@ def config_path(tmp_path: Path) -> Path:
 def test_cluster_file(config_path: Path) -> None:
     addresses = Address("127.0.0.1", 7101), Address("127.0.0.1", 7102)
     assert read_cluster_file(config_path) == ClusterTarget("demo", "bank", addresses, config_path.parent / "certs")
-    config_path.write_text(CONFIG_TEXT + "security: clear\n")
+    config_path.write_text(CONFIG_TEXT + "security: plaintext\n")
     assert read_cluster_file(config_path) == ClusterTarget("demo", "bank", addresses)
 
 
@@ -156,10 +156,12 @@ A, B = (Address("a", 1),), (Address("b", 1),)
 @pytest.mark.parametrize(
     ("options", "environment", "addresses"),
     [
-        pytest.param({"nodes": "a:1"}, {"PAXOS_NODES": "b:1"}, A, id="the command line wins over the environment"),
-        pytest.param({"nodes": "a:1", "config": "none.yml"}, {}, A, id="--nodes wins over --config"),
-        pytest.param({"nodes": "a:1"}, {"PAXOS_CONFIG": "none.yml"}, A, id="--nodes wins over PAXOS_CONFIG"),
-        pytest.param({}, {"PAXOS_NODES": "b:1"}, B, id="PAXOS_NODES"),
+        pytest.param(
+            {"endpoints": "a:1"}, {"PAXOS_ENDPOINTS": "b:1"}, A, id="the command line wins over the environment"
+        ),
+        pytest.param({"endpoints": "a:1", "config": "none.yml"}, {}, A, id="--endpoints wins over --config"),
+        pytest.param({"endpoints": "a:1"}, {"PAXOS_CONFIG": "none.yml"}, A, id="--endpoints wins over PAXOS_CONFIG"),
+        pytest.param({}, {"PAXOS_ENDPOINTS": "b:1"}, B, id="PAXOS_ENDPOINTS"),
     ],
 )
 def test_endpoint_precedence(
@@ -170,7 +172,7 @@ def test_endpoint_precedence(
     addresses: tuple[Address, ...],
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    for name in ("PAXOS_NODES", "PAXOS_CONFIG"):
+    for name in ("PAXOS_ENDPOINTS", "PAXOS_CONFIG"):
         monkeypatch.delenv(name, raising=False)
     for name, value in environment.items():
         monkeypatch.setenv(name, value)
@@ -180,7 +182,7 @@ def test_endpoint_precedence(
 
 
 def test_config_is_found_in_working_directory(monkeypatch: pytest.MonkeyPatch, config_path: Path) -> None:
-    for name in ("PAXOS_NODES", "PAXOS_CONFIG"):
+    for name in ("PAXOS_ENDPOINTS", "PAXOS_CONFIG"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.chdir(config_path.parent)
     assert len(ClientSettings().resolve_target("bank").addresses) == 2
@@ -191,7 +193,7 @@ def test_config_is_found_in_working_directory(monkeypatch: pytest.MonkeyPatch, c
 def test_cluster_is_selected_by_application(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
-    for name in ("PAXOS_NODES", "PAXOS_CONFIG", "PAXOS_CLUSTER_DIR"):
+    for name in ("PAXOS_ENDPOINTS", "PAXOS_CONFIG", "PAXOS_CLUSTER_DIR"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.chdir(tmp_path)
     for cluster_name, application in ("local", "bank"), ("kv", "kv"):
@@ -211,7 +213,7 @@ def test_cluster_is_selected_by_application(
 def test_paxoscluster_config_is_discovered(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path, directory: str
 ) -> None:
-    for name in ("PAXOS_NODES", "PAXOS_CONFIG", "PAXOS_CLUSTER_DIR"):
+    for name in ("PAXOS_ENDPOINTS", "PAXOS_CONFIG", "PAXOS_CLUSTER_DIR"):
         monkeypatch.delenv(name, raising=False)
     if directory != "clusters/local":
         monkeypatch.setenv("PAXOS_CLUSTER_DIR", directory)

@@ -30,7 +30,7 @@ from paxos_twisted_client.cli.kvclient import cli
 @pytest.fixture(autouse=True)
 def isolated_environment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.chdir(tmp_path)
-    for name in ("PAXOS_NODES", "PAXOS_CONFIG", "PAXOS_TIMEOUT", "PAXOS_OUTPUT"):
+    for name in ("PAXOS_ENDPOINTS", "PAXOS_CONFIG", "PAXOS_TIMEOUT", "PAXOS_OUTPUT"):
         monkeypatch.delenv(name, raising=False)
 
 
@@ -164,7 +164,7 @@ def test_help() -> None:
     ],
 )
 def test_invalid_bench_options(arguments: tuple[str, ...], message: str) -> None:
-    result = run("--bench", "--nodes", "a:1", *arguments)
+    result = run("--bench", "--endpoints", "a:1", *arguments)
     assert result.exit_code == 2
     assert message in " ".join(result.stderr.split())
 

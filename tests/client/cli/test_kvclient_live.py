@@ -17,7 +17,7 @@ import pytest
 from paxos_twisted.apps.kv.limits import KV_VALUE_BYTES_MAX
 from paxos_twisted.checker.verdict import Outcome
 from paxos_twisted.cli.check_history import check_history
-from paxos_twisted_client import connect
+from paxos_twisted_client import CompareFailedError, KeyExistsError, connect
 from paxos_twisted_lab.local.cluster import LocalCluster
 from tests.relaxed_timeouts import RELAXED_CONFIG, program_argv, wait_for_convergence
 
@@ -147,7 +147,9 @@ def _get_pid(cluster: LocalCluster, node: Any) -> int:
 @pytest.fixture(scope="module")
 def epaxos_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     directory = tmp_path_factory.mktemp("epaxos") / "cluster"
-    extra_config = RELAXED_CONFIG + "epaxos: {recover: 60s}\n"  # Do not recover the instances of a merely slow replica.
+    extra_config = (
+        RELAXED_CONFIG + "epaxos: {recovery_timeout: 60s}\n"
+    )  # Do not recover the instances of a merely slow replica.
     with LocalCluster.create(directory, engine="epaxos", application="kv", extra_config=extra_config) as local_cluster:
         local_cluster.start()
         local_cluster.wait_ready()
@@ -206,7 +208,7 @@ def test_increments_apply_exactly_once_across_failover(cluster: LocalCluster) ->
     """Increment concurrently from threads and from asyncio, with and without idempotency keys."""
 
     async def increment_async() -> None:
-        async with connect(cluster.config_path, timeout_s=60) as kv:
+        async with connect(cluster.config_path, timeout=60) as kv:
             await asyncio.gather(
                 *(kv.increment("count") for _ in range(50)),
                 *(kv.with_idempotency_key(str(n)).increment("count") for n in range(50)),
@@ -217,7 +219,7 @@ def test_increments_apply_exactly_once_across_failover(cluster: LocalCluster) ->
                 with pytest.raises(ValueError, match="was used for a different call"):
                     await kv.with_idempotency_key(name).increment(key, amount)
 
-    with connect(cluster.config_path, timeout_s=60) as kv, ThreadPoolExecutor(4) as threads:
+    with connect(cluster.config_path, timeout=60) as kv, ThreadPoolExecutor(4) as threads:
         with pytest.raises(TypeError, match=r"an integer, got 1\.5"):
             kv.increment("count", 1.5)  # type: ignore[arg-type]
         assert kv.get("count") is None
@@ -229,6 +231,10 @@ def test_increments_apply_exactly_once_across_failover(cluster: LocalCluster) ->
         for future in async_future, *futures:
             future.result()
         assert kv.get("count") == b"120"
+        with pytest.raises(KeyExistsError):
+            kv.create("count", "0")
+        with pytest.raises(CompareFailedError):
+            kv.compare_and_set("count", "0", "1")
         cluster.start(leader)
         cluster.wait_ready()
 

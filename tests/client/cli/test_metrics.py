@@ -50,7 +50,7 @@ def test_metrics_file_covers_bench_with_failover(cluster: LocalCluster, tmp_path
     requests = [value for name, value in samples.items() if name.startswith("bankclient_requests_total{")]
     assert sum(requests) == samples['bankclient_request_duration_seconds_count{app="bank"}'] == 600
     assert samples['bankclient_gap_seconds_bucket{le="+Inf"}'] == 600
-    assert samples["bankclient_unanswered_requests"] == 0
+    assert samples["bankclient_requests_in_flight"] == 0
     assert sum(value for name, value in samples.items() if name.startswith("bankclient_reconnects_total{")) >= 2
     phase_start = samples['bankclient_failover_phase_start_timestamp_seconds{phase="first_commit"}']
     assert time.time() - 3600 < phase_start < time.time()

@@ -78,7 +78,7 @@ def replay_script(script: str) -> GapMeter:
             pending -= 1
             (gap.on_reply if character == "a" else gap.on_failure)(now)
             if character == "a" and not pending:
-                gap.end_position()
+                gap.end()
     return gap
 
 
@@ -108,7 +108,7 @@ def test_gap_of_sequential_client_is_longest_round_trip(steps: list[tuple[int, i
         gap.start_waiting(now)
         now += rtt
         gap.on_reply(now)
-        gap.end_position()
+        gap.end()
     assert gap.longest_ns == max(rtt for _, rtt in steps)
 
 

@@ -12,7 +12,7 @@ from tests import relaxed_timeouts
 pytestmark = pytest.mark.integration
 
 PROGRAMS = ("bankclient", "kvclient", "chatclient", "auctionclient")
-UNREACHABLE_CLUSTER = "--nodes 127.0.0.1:1 --identity clear"
+UNREACHABLE_CLUSTER = "--endpoints 127.0.0.1:1 --plaintext"
 DISK_FULL_MESSAGE = "the output could not be written: No space left on device\n"
 
 
@@ -71,4 +71,4 @@ def test_empty_stdin_is_not_a_value(tmp_path: Path) -> None:
 def test_unencodable_characters_are_replaced(tmp_path: Path) -> None:
     code, out, err = run_in_bash(tmp_path, "bankclient --help", PYTHONIOENCODING="latin-1")
     assert (code, err) == (0, "")
-    assert "--nodes HOST:PORT,?" in out
+    assert "--endpoints HOST:PORT,?" in out
