@@ -40,8 +40,8 @@ BANKCLIENT_WORKLOADS: Final = [
     ("1 × 1", 1.0, ["--clients", "1"]),
     ("1 × 32", 15.0, ["--clients", "1", "--outstanding", "32"]),
     ("64 × 1, separate connections", 10.0, ["--clients", "64"]),
-    ("64 × 1, sharing one connection", 20.0, ["--clients", "64", "--share"]),
-    ("1000 × 1, sharing one connection", 30.0, ["--clients", "1000", "--share"]),
+    ("64 × 1, sharing one connection", 20.0, ["--clients", "64", "--shared-connection"]),
+    ("1000 × 1, sharing one connection", 30.0, ["--clients", "1000", "--shared-connection"]),
     ("8 × 32", 30.0, ["--clients", "8", "--outstanding", "32"]),
     ("1 × 4 batches of 8190", 200.0, ["--batch", "8190", "--outstanding", "4"]),
 ]

@@ -48,7 +48,7 @@ QUICK_PLAN = Plan(
     seconds=0.8, rounds=2, kills=1, warm_up_s_max=3.0, limit_s=120.0,
 )  # fmt: skip
 
-DEFAULT_SYSTEMS = "ours,ours-kv,ours-old,etcd,zookeeper,pysyncobj,pysyncobj-memory"
+DEFAULT_SYSTEMS = "ours,ours-kv,ours-stale,etcd,zookeeper,pysyncobj,pysyncobj-memory"
 
 FILE_LIMIT = 4096
 """File descriptor limit: enough for 1,000 connections, with headroom."""

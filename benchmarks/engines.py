@@ -45,9 +45,9 @@ ROUND_TRIPS_MS: Final = {
 """Round-trip times between public cloud regions, rounded to even numbers so that one-way delays are integers."""
 
 WAN_CONFIG: Final = """\
-detector:
-  heartbeat: 200ms
-  delay: 5s
+failure_detector:
+  heartbeat_interval: 200ms
+  timeout: 5s
 timeouts:
   phase1: 2s
   phase2: 2s
@@ -118,7 +118,8 @@ def run_kvclient(cluster: LocalCluster, *options: str) -> dict[str, Any]:
     result = subprocess.run(command, capture_output=True, text=True, check=False)
     if result.returncode:
         raise click.ClickException(
-            f"{' '.join(command)} exited with code {result.returncode}: {(result.stderr or result.stdout).strip()[-500:]}"
+            f"{' '.join(command)} exited with code {result.returncode}: "
+            f"{(result.stderr or result.stdout).strip()[-500:]}"
         )
     report: dict[str, Any] = json.loads(result.stdout)
     return report
@@ -218,7 +219,7 @@ def run_wan_benchmark(directory: Path, variant: Variant, rounds: int, requests: 
                 target_site = leader if variant.engine == "multipaxos" else site
                 address = cluster.config.addresses[NodeId(target_site + 1)]
                 results = run_kvclient(
-                    cluster, "--nodes", address, "--cluster", "local", "-n", str(requests), "--clients", "1",
+                    cluster, "--endpoints", address, "--cluster", "local", "-n", str(requests), "--clients", "1",
                     "--reads", "0", "--conflicts", "0", "--value-size", "16", "--read-timeout", "5s",
                 )  # fmt: skip
                 leader_rtt_ms = round_trip_ms(SITES[site], SITES[leader]) if variant.engine == "multipaxos" else 0

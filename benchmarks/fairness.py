@@ -103,7 +103,7 @@ class Client:
         welcome = msgspec.msgpack.decode(self.receive(), type=UserWelcome)
         self.supports_reads, self.client = (
             welcome.supports_read_index,
-            make_session_id(welcome.user_id, secrets.randbits(62)),
+            make_session_id(welcome.user, secrets.randbits(62)),
         )
         self.application = APPLICATIONS[application].state_machine()
 
@@ -233,7 +233,7 @@ def main(engine: str, turns: int, only: tuple[str, ...]) -> None:
             ensure_certificates(cluster.config, USERS)
             leader_id = cluster.leader() if engine != "epaxos" else NodeId(1)
             for user in USERS:
-                cluster.apis[leader_id].post("users", {"kind": "set", "name": user, "rights": [ALL_PERMISSIONS]})
+                cluster.apis[leader_id].post("users", {"kind": "set", "name": user, "permissions": [ALL_PERMISSIONS]})
             leader = cluster.config.node(leader_id).address
             address, cert_dir = (leader.host, leader.port), cluster.config.cert_dir
             connect = partial(Client, cert_dir, address, application)

@@ -165,7 +165,7 @@ def main(accounts: int, away: int, seconds: float, connections: int, directory: 
     console = Console()
     # Precompile, as installation does, so that restart times do not include compilation.
     compileall.compile_dir(Path(paxos_twisted.__file__).parent, quiet=1)
-    with scratch_directory(directory) as work_dir, run_cluster(work_dir, extra_config="security: clear") as cluster:
+    with scratch_directory(directory) as work_dir, run_cluster(work_dir, extra_config="security: plaintext") as cluster:
         harness = Harness(cluster, connections)
         started = time.monotonic()
         harness.fill(accounts)

@@ -272,9 +272,17 @@ def run(sessions: Sequence[Session], outstanding: int, seconds: float, timeout_s
         for session in sessions:
             epoll.register(session.socket.fileno(), select.EPOLLIN)
         status, row, completed, elapsed = run_closed_loop(
-            prototype.codec.write, prototype.codec.parse, epoll.fileno(), connections, row_by_fd, prototype.bodies, outstanding, seconds,
-            int(timeout_s * 1e3), rtts,
-        )  # fmt: skip
+            prototype.codec.write,
+            prototype.codec.parse,
+            epoll.fileno(),
+            connections,
+            row_by_fd,
+            prototype.bodies,
+            outstanding,
+            seconds,
+            int(timeout_s * 1e3),
+            rtts,
+        )
     in_flight = -completed
     for index, session in enumerate(sessions):
         in_flight += int(connections.sent[index]) - session.sent

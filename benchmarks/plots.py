@@ -16,7 +16,7 @@ from benchmarks.sample import Summary, summarize
 COLORS = {
     "ours": "#0072b2",
     "ours-kv": "#56b4e9",
-    "ours-old": "#332288",
+    "ours-stale": "#332288",
     "etcd": "#d55e00",
     "zookeeper": "#009e73",
     "pysyncobj": "#cc79a7",

@@ -73,9 +73,11 @@ def _run_loads(system: System, plan: Plan, results: Results, on_progress: Callab
     min_value_bytes = min(load.value_bytes for load in plan.loads)
     for load in plan.loads:
         exemptions = {
-            "has_values": load.value_bytes == min_value_bytes, "has_batches": load.batch == 1, "has_reads": not load.reads,
+            "has_values": load.value_bytes == min_value_bytes,
+            "has_batches": load.batch == 1,
+            "has_reads": not load.reads,
             "has_writes": load.reads == 10,
-        }  # fmt: skip
+        }
         if not all(is_exempt or getattr(system, capability) for capability, is_exempt in exemptions.items()):
             continue
         on_progress(f"{name}: {load}, {load.value_bytes} B")

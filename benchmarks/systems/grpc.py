@@ -17,7 +17,7 @@ DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6
 END_STREAM, END_HEADERS, ACK = 1, 4, 1
 HEADER_BYTES = 9
 STATUS_200, STATUS_500 = 0x88, 0x8E
-"""Encodings of the first and last `:status` entries in the HPACK static table. [RFC 7541, appendix A]"""
+"""Encodings of the first and last `:status` entries in the HPACK static table [RFC 7541, appendix A]."""
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 INITIAL_WINDOW = 65_535
@@ -25,7 +25,7 @@ WINDOW_MAX = 2**31 - 1
 INITIAL_WINDOW_SIZE = 4
 """Identifier of the SETTINGS_INITIAL_WINDOW_SIZE parameter."""
 FRAME_BYTES_MAX: Final = 16_384
-"""The default maximum frame payload size. [RFC 9113, 6.5.2]"""
+"""The default maximum frame payload size [RFC 9113, 6.5.2]."""
 IN_FLIGHT_BYTES_MAX: Final = 3 * INITIAL_WINDOW // 4
 """Limit on request bytes in flight. The server replenishes the flow-control window once a quarter is used."""
 
@@ -47,7 +47,7 @@ def encode_preface() -> bytes:
 
 
 def _encode_string(value: str) -> bytes:
-    """Encode an HPACK string literal without Huffman coding. [RFC 7541, 5.2]"""
+    """Encode an HPACK string literal without Huffman coding [RFC 7541, 5.2]."""
     data = value.encode("ascii")
     assert len(data) < 127, "multi-byte lengths are not supported"
     return bytes([len(data)]) + data
@@ -59,7 +59,7 @@ INCREMENTAL_INDEXING = 0x40
 
 
 def encode_first_headers(authority: str) -> bytes:
-    """Encode the headers of the first Put, adding them to the dynamic table. [RFC 7541, 6.1, 6.2.1, appendix A]"""
+    """Encode the headers of the first Put, adding them to the dynamic table [RFC 7541, 6.1, 6.2.1, appendix A]."""
     return b"".join(
         (
             b"\x83",  # :method POST
@@ -76,7 +76,7 @@ RANGE_HEADERS = b"\x83\x86" + bytes([INCREMENTAL_INDEXING | 4]) + _encode_string
 """Headers of the second call, which adds the Range path to the dynamic table."""
 
 PUT_HEADERS, GET_HEADERS = b"\x83\x86\xc2\xc1\xc0\xbf", b"\x83\x86\xbe\xc1\xc0\xbf"
-"""Fully indexed headers for all later calls. The newest dynamic table entry has index 62. [RFC 7541, 2.3.3]"""
+"""Fully indexed headers for all later calls. The newest dynamic table entry has index 62 [RFC 7541, 2.3.3]."""
 
 
 def _encode_varint(value: int) -> bytes:

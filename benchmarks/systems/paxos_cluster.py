@@ -65,7 +65,7 @@ class PaxosTwisted(WireSystem):
     has_batches = True
     application = "bank"
     session_class: type[PaxosSession] = PaxosSession
-    security = "clear"
+    security = "plaintext"
     """The `security` setting. Plaintext matches the defaults of the other systems."""
 
     def __init__(self, nodes: int = 3) -> None:
@@ -173,7 +173,7 @@ class PaxosTwistedKv(PaxosTwisted):
 class PaxosTwistedStaleReads(PaxosTwisted):
     """A Paxos-Twisted cluster whose clients accept stale reads, as ZooKeeper's do."""
 
-    name = "ours-old"
+    name = "ours-stale"
     title = "Paxos-Twisted (stale reads)"
     has_writes = False
     session_class = StaleReadSession

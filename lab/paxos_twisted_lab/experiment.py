@@ -208,7 +208,7 @@ class Experiment:
         targets = self._choose_targets(spec.target, leader)
         options = dict(spec.options)
         if spec.target == faults.MAJORITY:
-            options["apart_s"] = self.rng.uniform(0, faults.TAKEOVER_WINDOW_S)
+            options["stagger_s"] = self.rng.uniform(0, faults.TAKEOVER_WINDOW_S)
         fault = Fault(spec.kind, targets, options)
         if reason := self.backend.unsupported_reason(fault):
             raise UnsupportedFaultError(reason)

@@ -11,18 +11,18 @@ from paxos_twisted.common.types import NodeId
 
 KILL: Final = "kill"
 STOP: Final = "stop"
-PAUSE: Final = "freeze"
-PARTITION: Final = "cut"
-PACKET_LOSS: Final = "packets"
+PAUSE: Final = "pause"
+PARTITION: Final = "partition"
+PACKET_LOSS: Final = "packet-loss"
 MESSAGE_FAULT: Final = "messages"
-LEADER_TRANSFER: Final = "handover"
-DISK_LOSS: Final = "lose"
-REMOVE_MEMBERS: Final = "leave"
-CLOCK_SKEW: Final = "clock"
-DISK_FULL: Final = "full"
-VERSION_CHANGE: Final = "version"
+LEADER_TRANSFER: Final = "leader-transfer"
+DISK_LOSS: Final = "disk-loss"
+REMOVE_MEMBERS: Final = "remove-members"
+CLOCK_SKEW: Final = "clock-skew"
+DISK_FULL: Final = "disk-full"
+VERSION_CHANGE: Final = "version-change"
 UPGRADE: Final = "upgrade"
-POWER_LOSS: Final = "power"
+POWER_LOSS: Final = "power-loss"
 
 LEADER: Final = "leader"
 FOLLOWER: Final = "follower"
@@ -65,7 +65,7 @@ _PARTITION_RULES: Final = {"both": "{}<->* partition", "in": "*->{} partition", 
 def build_message_rules(fault: Fault) -> Sequence[str]:
     """Translate a fault into message fault rules for `paxos_twisted.server.peers.faults`."""
     if fault.kind == PARTITION:
-        return [_PARTITION_RULES[fault.options.get("way", "both")].format(node) for node in fault.nodes]
+        return [_PARTITION_RULES[fault.options.get("direction", "both")].format(node) for node in fault.nodes]
     rules: Sequence[str] = fault.options.get("rules", ())
     return rules
 
@@ -113,8 +113,8 @@ FAULTS: Final[Mapping[str, FaultSpec]] = {
     "version-change": FaultSpec(VERSION_CHANGE, FOLLOWER, "upgrade or roll back one node", 2),
     "upgrade": FaultSpec(UPGRADE, ALL, "upgrade all nodes and finalize", 1),
     # The remaining faults have weight 0 and run only when requested by name.
-    "partition-leader-inbound": FaultSpec(PARTITION, LEADER, "drop inbound messages", options={"way": "in"}),
-    "partition-leader-outbound": FaultSpec(PARTITION, LEADER, "drop outbound messages", options={"way": "out"}),
+    "partition-leader-inbound": FaultSpec(PARTITION, LEADER, "drop inbound messages", options={"direction": "in"}),
+    "partition-leader-outbound": FaultSpec(PARTITION, LEADER, "drop outbound messages", options={"direction": "out"}),
     "packet-loss": FaultSpec(PACKET_LOSS, ALL, "drop 5% of packets", options={"lost": 50}),
     "slow-links": FaultSpec(
         MESSAGE_FAULT, ALL, "delay messages by 20 to 30 ms", options={"rules": ["*->* delay=20ms jitter=10ms"]}

@@ -169,9 +169,7 @@ class Load:
         history = read_history([path], APPLICATIONS[self.backend.config.shared.application].make_model())
         for operation in history.operations:  # Widen each interval by the clock uncertainty.
             operation.call -= self.backend.uncertainty_ns
-            operation.end_position = (
-                None if operation.end_position is None else operation.end_position + self.backend.uncertainty_ns
-            )
+            operation.end = None if operation.end is None else operation.end + self.backend.uncertainty_ns
         append_operations(self.history, history.operations)
         self.remote_timelines = load_timelines(path.read_bytes().splitlines())
         self.completed += history.count("ok")
@@ -314,7 +312,7 @@ class _Client:
         if request.outcome == OK:
             self.gap.on_reply(request.finished_ns)
             if not self.in_flight:
-                self.gap.end_position()
+                self.gap.end()
             load.completed += 1
             load.reads += request.command is None
             if type(request.op) in load.read_types:

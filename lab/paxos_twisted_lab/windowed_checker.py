@@ -77,12 +77,8 @@ def append_operations(target: AnyHistory, operations: Sequence[AnyOperation]) ->
         target.invoke(operation.process, operation.client, operation.seq, operation.op, operation.call)
     for operation in operations:
         if operation.outcome == "ok":
-            target.ok(operation.process, operation.client, operation.seq, operation.result, operation.end_position or 0)
+            target.ok(operation.process, operation.client, operation.seq, operation.result, operation.end or 0)
         elif operation.outcome == "fail":
-            target.fail(
-                operation.process, operation.client, operation.seq, operation.reason, operation.end_position or 0
-            )
+            target.fail(operation.process, operation.client, operation.seq, operation.reason, operation.end or 0)
         elif operation.outcome == "unknown":
-            target.unknown(
-                operation.process, operation.client, operation.seq, operation.reason, operation.end_position or 0
-            )
+            target.unknown(operation.process, operation.client, operation.seq, operation.reason, operation.end or 0)

@@ -85,9 +85,9 @@ class _ViolationFormatter(Generic[Op, Result]):
         elif operation.reason:
             outcome += f": {operation.reason}"
         # Timestamps are optional in a history.
-        interval = f", from {self.format_time(operation.call)}" if operation.call or operation.end_position else ""
-        if interval and operation.end_position is not None:
-            interval += f" to {self.format_time(operation.end_position)}"
+        interval = f", from {self.format_time(operation.call)}" if operation.call or operation.end else ""
+        if interval and operation.end is not None:
+            interval += f" to {self.format_time(operation.end)}"
         lines = [str(line) for line in (operation.call_line, operation.end_line) if line]
         location = ""
         if lines:

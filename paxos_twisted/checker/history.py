@@ -64,7 +64,8 @@ class History(Generic[Op, Result]):
         existing = self._index.get((client, seq))
         if existing is not None:
             raise HistoryError(
-                f"request {seq} of client {client} is invoked twice{_describe_first_invocation(self.operations[existing], source)}"
+                f"request {seq} of client {client} is invoked twice"
+                f"{_describe_first_invocation(self.operations[existing], source)}"
             )
         if len(self.operations) >= OPERATIONS_MAX:
             raise HistoryError(
@@ -141,14 +142,15 @@ class History(Generic[Op, Result]):
             )
         if operation.process != process:
             raise HistoryError(
-                f"request {seq} of client {client} was invoked by process {operation.process}, but completes in process {process}"
+                f"request {seq} of client {client} was invoked by process {operation.process}, "
+                f"but completes in process {process}"
             )
         if time < operation.call:
             raise HistoryError(
                 f"request {seq} of client {client} completes at {time}, before its invocation at {operation.call}"
             )
         operation.outcome = outcome
-        operation.end_position = time
+        operation.end = time
         operation.end_line = line
         self._timed_events.append((time, operation.source, ~index))
         return operation

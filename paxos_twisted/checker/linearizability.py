@@ -206,7 +206,7 @@ class _StagedChecker(Generic[Op, Result]):
     def _find_failed_operations(
         self, keys: set[Hashable], target: Operation[Op, Result]
     ) -> list[Operation[Op, Result]]:
-        end = target.call if target.end_position is None else target.end_position
+        end = target.call if target.end is None else target.end
         return [
             operation
             for operation in self.operations

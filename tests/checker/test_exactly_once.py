@@ -8,13 +8,13 @@ from paxos_twisted.apps.model import Operation
 from paxos_twisted.checker.exactly_once import check_results
 
 INVALID_RESULTS = [
-    ("wrong account", BankOp(BALANCE, 1), BankResult(2, 5), "answered for account 2: that is the answer to another"),
-    ("a negative balance", BankOp(BALANCE, 1), BankResult(1, -5), "no bank can answer that"),
-    ("balance below the deposit", BankOp(DEPOSIT, 1, 5), BankResult(1, 4), "no bank can answer that"),
-    ("a rejected balance query", BankOp(BALANCE, 1), BankResult(1, 4, "closed"), "no bank can answer that"),
-    ("a query with two balances", BankOp(BALANCE, 1), BankResult(1, 4, None, 5), "no bank can answer that"),
-    ("a transfer without a balance", BankOp(3, 1, 5, 2), BankResult(1, None), "no bank can answer that"),
-    ("a rejection despite sufficient funds", BankOp(2, 1, 5), BankResult(1, 7, "funds"), "no bank can answer that"),
+    ("wrong account", BankOp(BALANCE, 1), BankResult(2, 5), "account 2: the result belongs to a different request"),
+    ("a negative balance", BankOp(BALANCE, 1), BankResult(1, -5), "impossible in any state"),
+    ("balance below the deposit", BankOp(DEPOSIT, 1, 5), BankResult(1, 4), "impossible in any state"),
+    ("a rejected balance query", BankOp(BALANCE, 1), BankResult(1, 4, "closed"), "impossible in any state"),
+    ("a query with two balances", BankOp(BALANCE, 1), BankResult(1, 4, None, 5), "impossible in any state"),
+    ("a transfer without a balance", BankOp(3, 1, 5, 2), BankResult(1, None), "impossible in any state"),
+    ("a rejection despite sufficient funds", BankOp(2, 1, 5), BankResult(1, 7, "funds"), "impossible in any state"),
 ]
 
 

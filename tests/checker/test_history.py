@@ -42,7 +42,7 @@ class TestReading:
         (operation,) = history.operations
         assert operation.op == BankOp(DEPOSIT, 17, 100)
         assert operation.result == BankResult(17, 100)
-        assert (operation.call, operation.end_position, operation.outcome) == (3, 9, "ok")
+        assert (operation.call, operation.end, operation.outcome) == (3, 9, "ok")
         assert (operation.call_line, operation.end_line) == (1, 2)
         assert history.events() == [0, -1]
 
@@ -144,7 +144,7 @@ MALFORMED = [
     (
         "an unknown kind of operation",
         event_line("invoke", 1, op='{"kind":"steal","account":17}'),
-        "1: unknown kind of operation 'steal'; there are balance, deposit, withdraw, transfer",
+        "1: unknown operation kind 'steal'; expected one of balance, deposit, withdraw, transfer",
     ),
     ("no process", event_line("invoke", 1).replace('"process":0,', ""), "1: Object missing required field `process`"),
     (

@@ -229,7 +229,7 @@ class TestExplanation:
             "Most recent operations linearized before it:",
             "    deposit 1 5 -> balance 5 [request 1 of client 0, from 0.000 ms to 1.000 ms]",
             "State at that point:",
-            "    account 1 holds 5",
+            "    account 1 has balance 5",
             "Concurrent operations (no combination of them produces the response):",
             "    deposit 1 7 -> unknown: timeout [request 1 of client 1, from 0.000 ms to 2.000 ms]",
             "Failed operations (reported as not applied):",
@@ -334,12 +334,12 @@ class TestUnknownInitialState:
         tail = BankHistory()
         # Earlier requests that are still in flight can affect the suffix, so include them without responses.
         for operation in history.operations:
-            if operation.outcome != "ok" or operation.end_position is None or operation.end_position >= cutoff:
+            if operation.outcome != "ok" or operation.end is None or operation.end >= cutoff:
                 tail.invoke(operation.process, operation.client, operation.seq, operation.op, operation.call)
         for operation in history.operations:
             if operation.result is not None and operation.call >= cutoff:
-                assert operation.end_position is not None
-                tail.ok(operation.process, operation.client, operation.seq, operation.result, operation.end_position)
+                assert operation.end is not None
+                tail.ok(operation.process, operation.client, operation.seq, operation.result, operation.end)
         assert check_linearizable(BankModel(fresh=False), tail).outcome is OK
 
 

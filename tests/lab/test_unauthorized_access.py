@@ -37,7 +37,7 @@ pytestmark = pytest.mark.integration
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     with LocalCluster.create(
-        tmp_path_factory.mktemp("unauthorized") / "cluster", extra_config=f"{RELAXED_CONFIG}pages: closed"
+        tmp_path_factory.mktemp("unauthorized") / "cluster", extra_config=f"{RELAXED_CONFIG}http_anonymous_read: false"
     ) as local_cluster:
         local_cluster.start()
         local_cluster.wait_ready()
@@ -76,7 +76,7 @@ def test_no_plaintext_is_sent_to_impostor_on_dead_nodes_ports(cluster: LocalClus
     listeners = [Eavesdropper((address.host, address.port)) for address in (killed_node.address, killed_node.http)]
     output = check_output("bankclient", "-c", cluster.config_path, "--timeout", "60s", "deposit", 17, 100)
     assert output == "account 17: balance 100\n"
-    run("paxosctl", "-c", cluster.config_path, "members")
+    run("paxosctl", "-c", cluster.config_path, "member", "list")
     cluster.wait_until(lambda: all(listener.received for listener in listeners), 30, "no connection was attempted")
     for listener in listeners:
         listener.close()
@@ -89,15 +89,15 @@ def test_no_plaintext_is_sent_to_impostor_on_dead_nodes_ports(cluster: LocalClus
 
 def test_foreign_and_plaintext_clients_get_clear_errors(cluster: LocalCluster, tmp_path: Path) -> None:
     """One client trusts another CA with the same cluster name, and the other has TLS disabled."""
-    foreign_dir, plaintext_dir = tmp_path / "others", tmp_path / "clear"
+    foreign_dir, plaintext_dir = tmp_path / "foreign", tmp_path / "plaintext"
     LocalCluster.create(foreign_dir)
     plaintext_dir.mkdir()
     text = cluster.config_path.read_text()
-    (plaintext_dir / "cluster.yml").write_text(f"security: clear\n{text}")
+    (plaintext_dir / "cluster.yml").write_text(f"security: plaintext\n{text}")
     (foreign_dir / "cluster.yml").write_text(text)
     for directory, expected_error in (
-        (foreign_dir, "its certificate was signed by another authority than ours: it belongs to another cluster"),
-        (plaintext_dir, "takes encrypted connections only"),
+        (foreign_dir, "the remote certificate was signed by a different CA and belongs to another cluster"),
+        (plaintext_dir, "requires TLS, but this connection is unencrypted"),
     ):
         result = run("bankclient", "-c", directory / "cluster.yml", "withdraw", 17, 100)
         assert result.returncode == 1
@@ -120,7 +120,7 @@ def test_unauthenticated_clients_can_access_only_health_endpoints(cluster: Local
         assert anonymous_api.get("/healthz") == anonymous_api.get("/health") == b"ready\n"
         assert list(json.loads(anonymous_api.get("/version"))) == ["version"]
         expected_error = "token" if identity else "TLS"
-        for path in "/", "/metrics", "/status", "/events", "/clock", "/live", "/reels":
+        for path in "/", "/metrics", "/status", "/events", "/clock", "/live", "/segments":
             with pytest.raises(NodeRejectedError, match=expected_error):
                 anonymous_api.get(path)
         with pytest.raises(NodeRejectedError, match=expected_error):
@@ -136,10 +136,10 @@ def test_endpoints_require_permission_and_admin_requests_are_logged(cluster: Loc
     ben = AdminClient(node.id, node.http, 30, make_token_identity(cluster.config.cert_dir, "ben:1"))
     for _ in range(BURST):
         operator.post("users", {"kind": "set", "name": "ben"})
-    operator.post("users", {"kind": "token", "name": "ben", "key": hash_token("ben:1"), "ends_ms": 1 << 50})
-    with pytest.raises(NodeRejectedError, match="it needs the right 'observe'"):
+    operator.post("users", {"kind": "token", "name": "ben", "token_hash": hash_token("ben:1"), "expires_ms": 1 << 50})
+    with pytest.raises(NodeRejectedError, match="requires the 'observe' permission"):
         ben.status()
-    operator.post("users", {"kind": "set", "name": "ben", "rights": ["observe"]})
+    operator.post("users", {"kind": "set", "name": "ben", "permissions": ["observe"]})
     assert ben.status().node == node.id
     cluster.wait_until(
         lambda: '["observe"]: done' in cluster.log_path(node.id).read_text(), 30, "the request was not logged"
@@ -159,7 +159,7 @@ def test_prometheus_can_scrape_until_its_user_is_deleted(cluster: LocalCluster, 
     scraper = AdminClient(node.id, node.http, 30, Identity(cluster.config.cert_dir / "prometheus.crt"))
     with pytest.raises(NodeRejectedError, match="there is no user prometheus"):
         scraper.post("watch", {})
-    for kind in "set", "remove":
+    for kind in "set", "delete":
         cluster.apis[node.id].post("users", {"kind": kind, "name": "prometheus"})
     with pytest.raises(NodeRejectedError, match="there is no user prometheus"):
         scraper.metrics()
@@ -176,36 +176,44 @@ def test_user_permissions_are_enforced(cluster: LocalCluster) -> None:
         result = run("bankclient", "-c", cluster.config_path, *args, env=identity)
         return result.stdout + result.stderr
 
-    ctl("certs", "make", "ann")
-    assert "there is no user ann; to let ann in, type: paxosctl users add ann" in run_as_ann("deposit", 18, 5)
-    ctl("users", "add", "ann")
-    assert run_as_ann("deposit", 18, 5) == "account 18: 5 paid in\n"
-    assert "you may not do this: it needs the right 'account 18'" in run_as_ann("withdraw", 18, 5)
-    ctl("users", "add", "ann", "--may", "account 18")
+    ctl("cert", "issue", "ann")
+    assert "there is no user ann; to create the user, run: paxosctl user add ann" in run_as_ann("deposit", 18, 5)
+    ctl("user", "add", "ann")
+    assert run_as_ann("deposit", 18, 5) == "account 18: deposited 5\n"
+    assert "permission denied: requires 'account 18'" in run_as_ann("withdraw", 18, 5)
+    ctl("user", "add", "ann", "--permission", "account 18")
     assert run_as_ann("withdraw", 18, 5) == "account 18: balance 0\n"
-    assert ["ann", "account", "18", "0", "of", "256", "MiB"] in [line.split() for line in ctl("users").splitlines()]
+    assert ["ann", "account", "18", "0", "of", "256", "MiB"] in [
+        line.split() for line in ctl("user", "list").splitlines()
+    ]
     snapshot_command = "paxosctl", "-c", cluster.config_path, "snapshot", "1"
     rejected = run(*snapshot_command, env={"PAXOS_IDENTITY": str(cluster.config.cert_dir / "ann.crt")})
-    assert "you may not do this: it needs the right 'backup'" in rejected.stdout
+    assert "permission denied: requires the 'backup' permission" in rejected.stdout
     (output,) = [line for line in ctl("audit").splitlines() if "snapshot" in line]
     assert "ann" in output.split()
-    token_env = {"PAXOS_TOKEN": ctl("users", "token", "ann", "--for", "1d")}
+    token_env = {"PAXOS_TOKEN": ctl("user", "token", "ann", "--ttl", "1d")}
     deposit_command = "bankclient", "-c", cluster.config_path, "deposit", 18, 5
     assert run(*deposit_command, env=token_env).stdout == "account 18: balance 5\n"
-    assert "it needs the right 'backup'" in run(*snapshot_command, env=token_env).stdout
-    ctl("users", "add", "ann", *(f"--may=account {number}" for number in range(1000, 1030)), "--may=observe")
+    assert "requires the 'backup' permission" in run(*snapshot_command, env=token_env).stdout
+    ctl(
+        "user",
+        "add",
+        "ann",
+        *(f"--permission=account {number}" for number in range(1000, 1030)),
+        "--permission=observe",
+    )
     logs = [cluster.log_path(node) for node in cluster.members]
     cluster.wait_until(
         lambda: any('1029","observe"' in log.read_text() for log in logs), 30, "the request was not logged in full"
     )
     node = cluster.config.node(cluster.leader())
-    with pytest.raises(NodeRejectedError, match="it needs the right 'backup'"):
+    with pytest.raises(NodeRejectedError, match="requires the 'backup' permission"):
         AdminClient(node.id, node.http, 30, Identity(cluster.config.cert_dir / "ann.crt")).post("watch", {})
-    ctl("users", "log-out", "ann")
-    assert "this certificate of ann was taken back" in run_as_ann("deposit", 18, 5)
-    assert "this is no password or token of ann" in run(*deposit_command, env=token_env).stderr
-    ctl("users", "remove", "ann")
-    assert "ann" not in ctl("users")
+    ctl("user", "revoke-credentials", "ann")
+    assert "the certificate of ann has been revoked" in run_as_ann("deposit", 18, 5)
+    assert "invalid or revoked password or token for ann" in run(*deposit_command, env=token_env).stderr
+    ctl("user", "delete", "ann")
+    assert "ann" not in ctl("user", "list")
 
 
 def test_clients_reject_node_with_revoked_certificate(cluster: LocalCluster, tmp_path: Path) -> None:
@@ -220,13 +228,13 @@ def test_clients_reject_node_with_revoked_certificate(cluster: LocalCluster, tmp
     )
     with attacker, ThreadPoolExecutor() as pool, client as bank:
         bank.deposit(19, 1)
-        assert "ca.revoked" in run("paxosctl", "-c", cluster.config_path, "users", "log-out", "node-5").stderr
+        assert "ca.revoked" in run("paxosctl", "-c", cluster.config_path, "user", "revoke-credentials", "node-5").stderr
         cluster.wait_until(
             lambda: "5" in running_identity.credentials.revoked, 30, "the client did not receive the revocation"
         )
         for identity in running_identity, Identity(certs / "operator.crt"):
             accepted = pool.submit(attacker.accept)
-            with pytest.raises(NodeError, match="it is node 5, whose certificate was taken back"):
+            with pytest.raises(NodeError, match="the certificate of node 5 has been revoked"):
                 AdminClient(NodeId(5), Address(*attacker.getsockname()), 30, identity).status()
             with suppress(OSError), accepted.result()[0] as connection:
                 assert not connection.recv(1), "no data may be sent to a revoked node"
@@ -235,21 +243,21 @@ def test_clients_reject_node_with_revoked_certificate(cluster: LocalCluster, tmp
 def test_certificate_of_non_member_can_be_revoked(cluster: LocalCluster) -> None:
     issue_certificates(cluster.config.cert_dir, "local", {4: []})
     attacker = {"PAXOS_IDENTITY": str(cluster.config.cert_dir / "node-4.crt")}
-    user_command = "paxosctl", "-c", cluster.config_path, "users"
-    assert run(*user_command, env=attacker).returncode == 0
-    assert "node 2 is a member" in run(*user_command, "log-out", "node-2").stderr
-    check_output(*user_command, "log-out", "node-4")
+    user_command = "paxosctl", "-c", cluster.config_path, "user"
+    assert run(*user_command, "list", env=attacker).returncode == 0
+    assert "node 2 is a member" in run(*user_command, "revoke-credentials", "node-2").stderr
+    check_output(*user_command, "revoke-credentials", "node-4")
     wait_for_convergence(cluster)
-    for args in user_command, ("bankclient", "-c", cluster.config_path, "withdraw", 17, 1):
-        assert "this certificate of node 4 was taken back" in run(*args, env=attacker).stderr
+    for args in (*user_command, "list"), ("bankclient", "-c", cluster.config_path, "withdraw", 17, 1):
+        assert "the certificate of node 4 has been revoked" in run(*args, env=attacker).stderr
     issue_certificates(cluster.config.cert_dir, "local", {4: []}, force=True)
-    assert run(*user_command, env=attacker).returncode == 0, "a reissued certificate is valid"
+    assert run(*user_command, "list", env=attacker).returncode == 0, "a reissued certificate is valid"
     request = {
         "epoch": 0,
         "format": LATEST_FORMAT,
-        "members": [{"node": 4, "address": "127.0.0.1:1", "http": "", "identity": ""}],
+        "members": [{"node": 4, "address": "127.0.0.1:1", "http": "", "storage_id": ""}],
     }
-    with pytest.raises(NodeRejectedError, match="node 4 was logged out"):  # Peers check only the name in a certificate.
+    with pytest.raises(NodeRejectedError, match="node 4 was revoked"):  # Peers check only the name in a certificate.
         cluster.apis[cluster.leader()].post("members", request)
 
 
@@ -259,27 +267,27 @@ def test_postdated_certificate_can_be_revoked(cluster: LocalCluster, tmp_path: P
         issue_certificates(certs, "local", {}, ["cleo"])
     attacker = AdminClient(node.id, node.http, 30, Identity(shutil.copytree(certs, tmp_path / "stolen") / "cleo.crt"))
     (certs / "cleo.crt").unlink()
-    user_command = "paxosctl", "-c", cluster.config_path, "users"
-    cluster.apis[node.id].post("users", {"kind": "set", "name": "cleo", "rights": ["observe"]})
+    user_command = "paxosctl", "-c", cluster.config_path, "user"
+    cluster.apis[node.id].post("users", {"kind": "set", "name": "cleo", "permissions": ["observe"]})
     attacker.status()
     # Revoke without knowledge of the postdated certificate.
-    cluster.apis[node.id].post("users", {"kind": "log-out", "name": "cleo"})
+    cluster.apis[node.id].post("users", {"kind": "revoke", "name": "cleo"})
     with pytest.raises(NodeRejectedError, match="is dated ahead"):
         attacker.status()
-    check_output(*user_command, "log-out", "cleo")
-    with pytest.raises(NodeRejectedError, match="was taken back"):
+    check_output(*user_command, "revoke-credentials", "cleo")
+    with pytest.raises(NodeRejectedError, match="has been revoked"):
         attacker.status()
     issue_certificates(certs, "local", {}, ["cleo"])
     AdminClient(node.id, node.http, 30, Identity(certs / "cleo.crt")).status()
 
 
 def test_certificates_can_be_renewed_while_cluster_runs(cluster: LocalCluster) -> None:
-    check_output("paxosctl", "-c", cluster.config_path, "certs", "renew")
+    check_output("paxosctl", "-c", cluster.config_path, "cert", "renew")
     cluster.apis[NodeId(3)].post("snapshot", {})
-    entries_before = cluster.apis[NodeId(3)].post("audit", {})["orders"]
+    entries_before = cluster.apis[NodeId(3)].post("audit", {})["entries"]
     cluster.restart(NodeId(3))
     cluster.wait_ready()
-    entries_after = cluster.apis[NodeId(3)].post("audit", {})["orders"]
+    entries_after = cluster.apis[NodeId(3)].post("audit", {})["entries"]
     assert entries_after == [entry for entry in entries_before if entry["outcome"] == "done"], (
         "the audit log must survive a restart"
     )
@@ -311,8 +319,10 @@ def test_packet_capture_reveals_no_secrets(cluster: LocalCluster) -> None:
         sniffer.settimeout(0.1)
         threads.submit(listen)
         try:
-            check_output("paxosctl", "-c", cluster.config_path, "users", "add", "eve", "--may", "account 4711471147")
-            token = check_output("paxosctl", "-c", cluster.config_path, "users", "token", "eve").strip()
+            check_output(
+                "paxosctl", "-c", cluster.config_path, "user", "add", "eve", "--permission", "account 4711471147"
+            )
+            token = check_output("paxosctl", "-c", cluster.config_path, "user", "token", "eve").strip()
             cluster.wait_until(captures_plaintext, 120, "the capture missed the plaintext health check")
         finally:
             stopped.set()

@@ -172,7 +172,7 @@ def auction(bidders: int, seconds: float, kills: int, interval: int, reply_delay
     """
 
     def prepare(cluster: LocalCluster) -> None:
-        cluster.options = {node: ["--answer-delay", f"{reply_delay}ms"] for node in cluster.members}
+        cluster.options = {node: ["--reply-delay", f"{reply_delay}ms"] for node in cluster.members}
 
     async def script(experiment: Experiment) -> None:
         await auctions.auction(experiment, bidders, seconds, kills, interval)

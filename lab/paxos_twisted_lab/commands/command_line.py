@@ -22,7 +22,7 @@ def directory_option(function: Function) -> Function:
         default=LOCAL_DIRECTORY if creates_cluster else discover_cluster_dir,
         envvar="PAXOS_CLUSTER_DIR",
         show_envvar=True,
-        help=f"Cluster directory. Default: {LOCAL_DIRECTORY if creates_cluster else 'the running cluster in clusters/'}.",
+        help=f"Cluster directory. Default: {LOCAL_DIRECTORY if creates_cluster else 'the running one in clusters/'}.",
     )(function)
 
 

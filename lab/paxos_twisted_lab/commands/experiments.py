@@ -155,7 +155,7 @@ def failover(runs: int, fault: str, clients: int, **options: Any) -> None:
     kill-follower  kill -9 a follower
 
     Each outage is split into phases (see docs/fault-injection.md). The exit code is 3 if an outage exceeds its limit.
-    """
+    """  # noqa: D301 - Click needs the backspace character
 
     async def script(experiment: Experiment) -> None:
         await failover_script(experiment, fault, runs, clients)

@@ -61,7 +61,7 @@ OPTION_ALIASES: Final = {
 
 @click.group(
     cls=ProgramGroup,
-    elsewhere=LAZY_COMMANDS,
+    lazy_commands=LAZY_COMMANDS,
     context_settings={"help_option_names": ["-h", "--help"]},
     epilog=EXIT_CODES_HELP,
 )
@@ -83,7 +83,7 @@ def cli() -> None:
       paxosctl       inspect and administer a cluster
       paxosnode      run a single node
       paxossim       simulate clusters in virtual time
-    """
+    """  # noqa: D301 - Click needs the backspace character
 
 
 @standard_streams()

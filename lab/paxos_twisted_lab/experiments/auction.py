@@ -17,7 +17,7 @@ STEPS: Final = (
     ("ann bids 100", "--id ann bid 100", "success"),
     ("bob bids 150", "--id bob bid 150", "success"),
     ("ann queries the result", "--id ann status", "highest bid 150 by bob"),
-    ("the leader crashes, and another node takes over", "kill leader", ""),
+    ("the leader crashes, and another node takes over", "kill-leader", ""),
     ("ann bids 120, which is less than the old leader acknowledged", "--id ann bid 120", "fail"),
     ("ann bids 200", "--id ann bid 200", "success"),
     ("bob queries the result", "--id bob status", "highest bid 200 by ann"),
@@ -33,7 +33,7 @@ async def run_walkthrough(experiment: Experiment) -> None:
     await experiment.start(clients=0)
     for number, (description, command, expected) in enumerate(STEPS, 1):
         output = ""
-        if command == "kill leader":
+        if command == "kill-leader":
             await experiment.inject(command)
         elif command:
             output = (await _run_client(experiment, *command.split())).strip()
@@ -49,11 +49,11 @@ async def auction(
     """Run an auction with many bidders while repeatedly killing and restarting the leader."""
     await experiment.start(clients=0)
     await _run_client(experiment, "start", "auction", f"{seconds:g}s")
-    args = f"bidders --output json --count {bidders} --every {interval_ms}ms --id bidder".split()
+    args = f"bidders --output json --count {bidders} --interval {interval_ms}ms --id bidder".split()
     with _start_client(experiment, *args) as client:
         for _ in range(kills):
             await experiment.sleep(seconds / (kills + 1))
-            await experiment.heal(await experiment.inject("kill leader"))
+            await experiment.heal(await experiment.inject("kill-leader"))
         code = await deferToThread(client.wait, seconds + CLIENT_TIMEOUT_S)
         summary: dict[str, Any] = msgspec.json.decode(client.output.read_bytes()) if code == 0 else {}
         findings = summary.get(

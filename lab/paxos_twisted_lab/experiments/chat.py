@@ -57,9 +57,9 @@ async def chat(
             await _wait_until_stalled(experiment, min(skip_slots))
         else:  # Schedule kills by progress instead of time, so that all occur before the load ends.
             await experiment.wait_until(
-                lambda fraction=number / (kills + 1): load.completed >= fraction * clients * messages
-            )  # type: ignore[misc]
-        await experiment.inject("kill leader")
+                lambda fraction=number / (kills + 1): load.completed >= fraction * clients * messages  # type: ignore[misc]
+            )
+        await experiment.inject("kill-leader")
     await experiment.wait_until(lambda: load.is_done)
     await experiment.verify()
     checks = await _compare_logs(experiment, skip_slots)

@@ -58,31 +58,35 @@ SCENARIOS: Final[Mapping[str, ScenarioSpec]] = {
         "Clients lose 2% of messages and retry",
         load={"clients": 16, "requests": 60, "loss": 0.02},
     ),
-    "leader-killed": ScenarioSpec("The leader's process is killed", "kill leader", (1, 1), 150),
+    "leader-killed": ScenarioSpec("The leader's process is killed", "kill-leader", (1, 1), 150),
     "leader-killed-lab": ScenarioSpec(
         "One client, 500 sequential commands; the leader's process is killed after 250",
-        *("kill leader", (1, 1), 150),
+        *("kill-leader", (1, 1), 150),
         after_replies=250,
         load=SINGLE_CLIENT_LOAD,
     ),
-    "follower-killed": ScenarioSpec("A follower's process is killed", "kill follower"),
-    "leader-frozen": ScenarioSpec(
-        "The leader's process is paused, then resumed", "freeze leader", (1, 1), DETECTOR_BOUND
+    "follower-killed": ScenarioSpec("A follower's process is killed", "kill-follower"),
+    "leader-paused": ScenarioSpec(
+        "The leader's process is paused, then resumed", "pause-leader", (1, 1), DETECTOR_BOUND
     ),
-    "leader-cut-off": ScenarioSpec(
-        "The leader is partitioned in both directions", "cut off leader", (1, 1), DETECTOR_BOUND
+    "leader-partitioned": ScenarioSpec(
+        "The leader is partitioned in both directions", "partition-leader", (1, 1), DETECTOR_BOUND
     ),
-    "leader-deaf": ScenarioSpec("The leader's inbound traffic is dropped", "deaf leader", (1, 1)),
-    "leader-mute": ScenarioSpec("The leader's outbound traffic is dropped", "mute leader", (1, 1), DETECTOR_BOUND),
-    "follower-cut-off": ScenarioSpec("A follower is partitioned in both directions", "cut off follower"),
-    "packet-loss": ScenarioSpec("All nodes lose 5% of packets", "lose packets", (0, 1)),
-    "slow-links": ScenarioSpec("Every message between nodes takes 20 to 30 ms", "slow links"),
-    "disk-full": ScenarioSpec("The leader's disk is full", "fill disk", (1, 1)),
-    "all-killed": ScenarioSpec("All processes are killed at the same time", "kill all", (0, UNLIMITED_CHANGES)),
+    "leader-partitioned-inbound": ScenarioSpec(
+        "The leader's inbound traffic is dropped", "partition-leader-inbound", (1, 1)
+    ),
+    "leader-partitioned-outbound": ScenarioSpec(
+        "The leader's outbound traffic is dropped", "partition-leader-outbound", (1, 1), DETECTOR_BOUND
+    ),
+    "follower-partitioned": ScenarioSpec("A follower is partitioned in both directions", "partition-follower"),
+    "packet-loss": ScenarioSpec("All nodes lose 5% of packets", "packet-loss", (0, 1)),
+    "slow-links": ScenarioSpec("Every message between nodes takes 20 to 30 ms", "slow-links"),
+    "disk-full": ScenarioSpec("The leader's disk is full", "disk-full-leader", (1, 1)),
+    "all-killed": ScenarioSpec("All processes are killed at the same time", "kill-all", (0, UNLIMITED_CHANGES)),
     "leaders-killed-in-a-row": ScenarioSpec(
-        "The leader is killed, and then its successor", "kill leader", (2, 2), fault_count=2
+        "The leader is killed, and then its successor", "kill-leader", (2, 2), fault_count=2
     ),
-    "power-cut": ScenarioSpec("The leader's host loses power", "cut power", (1, 1), DETECTOR_BOUND),
+    "power-loss": ScenarioSpec("The leader's host loses power", "power-loss", (1, 1), DETECTOR_BOUND),
 }
 """The scenarios by name, in execution order. Power loss comes last because it breaks Ansible's SSH connections."""
 

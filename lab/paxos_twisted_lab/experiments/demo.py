@@ -7,7 +7,7 @@ async def demo(experiment: Experiment, clients: int = 3, requests: int = 500, ki
     """Kill the leader under load, and verify the cluster both before and after the node restarts."""
     load = await experiment.start(clients=clients, requests=requests)
     await experiment.wait_until(lambda: load.completed >= kill_at)
-    crash = await experiment.inject("kill leader")
+    crash = await experiment.inject("kill-leader")
     await experiment.wait_until(lambda: load.is_done)
     await experiment.verify()
     await experiment.heal(crash)

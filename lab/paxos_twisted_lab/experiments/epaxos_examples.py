@@ -30,7 +30,10 @@ NODES: Final = 5
 PAUSE_MS: Final = 2000
 """Time for which Commit messages are delayed."""
 
-CONFIG: Final = "epaxos: {answer: 20s, recover: 60s, hold: 60s}\ntimeouts: {catch_up: 30s}\n"
+CONFIG: Final = (
+    "epaxos: {retransmit_timeout: 20s, recovery_timeout: 60s, execution_stall_timeout: 60s}\n"
+    "timeouts: {catch_up: 30s}\n"
+)
 """Long timeouts that keep retransmission and recovery from completing a delayed instance early."""
 
 CLIENT_TIMEOUTS: Final = Timeouts(read_s=20.0, request_s=30.0)
@@ -49,12 +52,12 @@ async def run_examples(experiment: Experiment) -> None:
     await runner.execute(0, Put("a", b"zero"), "fast")
     await experiment.wait_quiescent()
     await runner.execute(3, Put("a", b"three"), "fast")
-    await runner.end_position()
+    await runner.end()
 
     await runner.begin("two conflicting writes with paused commits", is_paused=True)
     await runner.execute(0, Put("a", b"zero again"), "fast")
     await runner.execute(3, Put("a", b"three again"), "slow")
-    await runner.end_position()
+    await runner.end()
 
     await runner.begin("a read that waits for a paused commit", is_paused=True)
     await runner.execute(0, Put("b", b"new"))
@@ -71,7 +74,7 @@ async def run_examples(experiment: Experiment) -> None:
             )
         ]
     )
-    await runner.end_position()
+    await runner.end()
 
 
 class _ExampleRunner:
@@ -119,7 +122,7 @@ class _ExampleRunner:
         self._experiment.reporter.content(f"replica {replica}: {description}   ({text})")
         return request
 
-    async def end_position(self) -> None:
+    async def end(self) -> None:
         """Wait for quiescence, remove the delay, and report the traced messages."""
         experiment = self._experiment
         await experiment.wait_quiescent()
@@ -136,7 +139,8 @@ class _ExampleRunner:
                 }
                 experiment.scenario.events.append({**event, "text": f"{line.kind}: {line.text}"})
                 experiment.reporter.content(
-                    f"  +{elapsed_ms:.1f} ms  {line.node - 1} to {', '.join(map(str, receivers))}: {line.kind}: {line.text}"
+                    f"  +{elapsed_ms:.1f} ms  {line.node - 1} to {', '.join(map(str, receivers))}: "
+                    f"{line.kind}: {line.text}"
                 )
 
     async def _fetch_commit_counts(self, node: NodeId) -> dict[str, int]:

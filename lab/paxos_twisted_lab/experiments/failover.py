@@ -5,11 +5,11 @@ from typing import Final
 from paxos_twisted_lab.experiment import Experiment
 
 FAILOVER_FAULTS: Final = {
-    "kill": "kill leader",
-    "pause": "freeze leader",
-    "stop": "restart leader",
-    "restart": "restart follower",
-    "kill-follower": "kill follower",
+    "kill": "kill-leader",
+    "pause": "pause-leader",
+    "stop": "restart-leader",
+    "restart": "restart-follower",
+    "kill-follower": "kill-follower",
 }
 """Catalog fault names by the value of the `--fault` option."""
 

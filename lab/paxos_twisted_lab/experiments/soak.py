@@ -10,7 +10,7 @@ from paxos_twisted_lab.faults import Fault, get_fault_spec
 from paxos_twisted_lab.local.backend import LocalBackend
 from paxos_twisted_lab.local.overlapping_faults import OverlapScheduler
 
-CONFIG: Final = "snapshot_every: 1000\n"
+CONFIG: Final = "snapshot_interval_slots: 1000\n"
 """Configuration with frequent snapshots, so that faults also exercise compaction and state transfer."""
 
 BACKUP_PROBABILITY: Final = 1 / 8

@@ -83,8 +83,8 @@ class LocalBackend(LiveBackend):
         start_ns = self.now_ns()
         if fault.kind in SIGNALS:
             for index, node in enumerate(fault.nodes):
-                if index == 1 and fault.options.get("apart_s"):
-                    await deferLater(self.clock, fault.options["apart_s"])
+                if index == 1 and fault.options.get("stagger_s"):
+                    await deferLater(self.clock, fault.options["stagger_s"])
                 process = self.cluster.process(node)
                 assert process is not None
                 process.send(SIGNALS[fault.kind])
@@ -244,5 +244,7 @@ class LocalBackend(LiveBackend):
     def _wait_exited(self, nodes: Sequence[NodeId]) -> None:
         for node in nodes:
             self.cluster.wait_until(
-                lambda node=node: self.cluster.state(node) == EXITED, 10.0, f"node {node} has not exited"
-            )  # type: ignore[misc]
+                lambda node=node: self.cluster.state(node) == EXITED,  # type: ignore[misc]
+                10.0,
+                f"node {node} has not exited",
+            )

@@ -57,7 +57,7 @@ POLL_INTERVAL_S: Final = 0.05
 
 LOG_LINES_SHOWN: Final = 8
 
-ANONYMOUS_READ_CONFIG: Final = "pages: open  # Remove this before exposing the nodes to other hosts.\n"
+ANONYMOUS_READ_CONFIG: Final = "http_anonymous_read: true  # Remove this before exposing the nodes to other hosts.\n"
 
 
 class LocalCluster:
@@ -141,7 +141,9 @@ class LocalCluster:
             profile=profile,
             ports=_choose_ports(2 * f + 1 if nodes is None else nodes, base_port),
             nodes=nodes,
-            extra_yaml=extra_config if "pages:" in extra_config else ANONYMOUS_READ_CONFIG + extra_config,
+            extra_config=extra_config
+            if "http_anonymous_read:" in extra_config
+            else ANONYMOUS_READ_CONFIG + extra_config,
         )
         try:
             with ExitStack() as undo:

@@ -20,7 +20,7 @@ import psutil
 
 from paxos_twisted.common.portability import read_boot_id
 
-EXITED, RUNNING, PAUSED = "gone", "running", "frozen"
+EXITED, RUNNING, PAUSED = "exited", "running", "paused"
 
 _STATES: Final[dict[str, str]] = {
     psutil.STATUS_ZOMBIE: EXITED,

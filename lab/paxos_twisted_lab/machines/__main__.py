@@ -107,7 +107,7 @@ def print_summary(scenario: ScenarioResult) -> None:
     gap = "" if scenario.gap_ms is None else f"{scenario.gap_ms:6.0f} ms"
     share = f", {scenario.timeout_share:.0%} in timeouts" if scenario.timeout_share else ""
     print(
-        f"{VERDICT_SYMBOLS[scenario.verdict]} {scenario.name:<26}{scenario.verdict:<10}{gap}{share}".rstrip(),
+        f"{VERDICT_SYMBOLS[scenario.verdict]} {scenario.name:<29}{scenario.verdict:<10}{gap}{share}".rstrip(),
         flush=True,
     )
     for check in scenario.checks:

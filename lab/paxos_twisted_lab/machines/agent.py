@@ -113,14 +113,14 @@ def describe_host() -> dict[str, Any]:
 
 def inject(kind: str, options: Mapping[str, Any]) -> None:
     """Inject a fault without waiting for its effect. `paxos_twisted_lab.faults` defines the kinds."""
-    if kind in ("kill", "freeze"):
+    if kind in ("kill", "pause"):
         run("systemctl", "kill", f"--signal={'KILL' if kind == 'kill' else 'STOP'}", UNIT)
     elif kind == "stop":
         run("systemctl", "stop", "--no-block", UNIT)
-    elif kind == "full":
+    elif kind == "disk-full":
         fill_disk()
     else:  # Filter only the cluster's ports, so that SSH and the agent stay reachable.
-        hooks = {"both": ["input", "output"], "in": ["input"], "out": ["output"]}[options.get("way", "both")]
+        hooks = {"both": ["input", "output"], "in": ["input"], "out": ["output"]}[options.get("direction", "both")]
         run("nft", "--file", "-", text=build_ruleset(hooks, options["ports"], int(options.get("lost", 1000))))
 
 

@@ -134,7 +134,7 @@ class RemoteBackend(LiveBackend):
 
     def unsupported_reason(self, fault: Fault) -> str:
         if fault.kind == POWER_LOSS and not self.agent_config.power_cut:
-            return "crash_test_power_cut is not set (in the virtual lab, it requires root or passwordless sudo)"
+            return "crash_test_power_off_command is not set (in the virtual lab, it requires root or passwordless sudo)"
         if fault.kind == DISK_FULL and not all(agent.host_info["has_small_disk"] for agent in self._agents.values()):
             return "filling a disk requires a small, dedicated data file system on every node"
         supported = (*UNRESPONSIVE_FAULTS, PARTITION, PACKET_LOSS, DISK_FULL, MESSAGE_FAULT, LEADER_TRANSFER)
@@ -151,10 +151,10 @@ class RemoteBackend(LiveBackend):
         else:
             ports = sorted({node.address.port for node in self.config.nodes})
             request = {"action": "inject", "kind": fault.kind, "options": {**fault.options, "ports": ports}}
-            first_nodes = fault.nodes[: 1 if fault.options.get("apart_s") else None]
+            first_nodes = fault.nodes[: 1 if fault.options.get("stagger_s") else None]
             await self._call_agents(dict.fromkeys(first_nodes, request))
             if remaining_nodes := fault.nodes[len(first_nodes) :]:
-                await deferLater(self.clock, fault.options["apart_s"])
+                await deferLater(self.clock, fault.options["stagger_s"])
                 await self._call_agents(dict.fromkeys(remaining_nodes, request))
         if fault.kind in UNRESPONSIVE_FAULTS:
             self._unresponsive |= dict.fromkeys(fault.nodes, fault.kind)

@@ -42,7 +42,7 @@ class NodeProtocolError(Exception):
 
 
 class Body(msgspec.Struct):
-    """The reserved fields of a message body. Other fields are not validated. [Maelstrom, doc/protocol.md]"""
+    """The reserved fields of a message body. Other fields are not validated [Maelstrom, doc/protocol.md]."""
 
     type: str = ""
     msg_id: int | None = None

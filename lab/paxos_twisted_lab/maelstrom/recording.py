@@ -142,7 +142,7 @@ def _build_events(
         (
             max(event.time_ns, begin_ns),
             node_ids[event.node],
-            "return" if event.is_recovery else "fault",
+            "recovery" if event.is_recovery else "fault",
             f"{event.node} {event.action}.",
         )
         for event in nemesis_events

@@ -1,4 +1,4 @@
-"""Maelstrom's built-in services: key-value stores and a timestamp oracle. [Maelstrom, doc/services.md]"""
+"""Maelstrom's built-in services: key-value stores and a timestamp oracle [Maelstrom, doc/services.md]."""
 
 from collections import deque
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""Generators and checkers for the Maelstrom workloads other than `lin-kv`. [Maelstrom, doc/workloads.md]"""
+"""Generators and checkers for the Maelstrom workloads other than `lin-kv` [Maelstrom, doc/workloads.md]."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence

@@ -198,7 +198,7 @@ def _find_first_request_ns(timelines: Sequence[ClientTimeline]) -> int:
     return min((time_ns - rtt_ns for timeline in timelines for time_ns, rtt_ns in timeline.replies[:1]), default=0)
 
 
-_LANE_STATE_BY_FAULT = {"kill": DOWN, "stop": DOWN, "power": DOWN, "freeze": PAUSED}
+_LANE_STATE_BY_FAULT = {"kill": DOWN, "stop": DOWN, "power-loss": DOWN, "pause": PAUSED}
 
 
 def _overlay_fault(plot_data: PlotData, injected: InjectedFault, events: Sequence[Event], origin_ns: int) -> None:

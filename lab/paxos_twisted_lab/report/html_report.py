@@ -72,8 +72,10 @@ def _render_header(report: Report) -> str:
         summary += f"; {skipped} skipped"
     summary = f"<p>{summary}.</p>" if count > 1 else ""
     return (
-        f'<header class="{VERDICT_CLASSES[report.verdict]}"><p class="kind">Paxos-Twisted</p><h1>{escape_html(report.title)}</h1>'
-        f'<p class="verdict"><b>{VERDICT_SYMBOLS[report.verdict]}</b> {VERDICT_MESSAGES[report.verdict]}</p>{summary}</header>'
+        f'<header class="{VERDICT_CLASSES[report.verdict]}"><p class="kind">Paxos-Twisted</p>'
+        f"<h1>{escape_html(report.title)}</h1>"
+        f'<p class="verdict"><b>{VERDICT_SYMBOLS[report.verdict]}</b> '
+        f"{VERDICT_MESSAGES[report.verdict]}</p>{summary}</header>"
     )
 
 
@@ -94,7 +96,8 @@ def _render_summary_row(scenario: ScenarioResult, is_leaderless: bool) -> str:
     share = f"{scenario.timeout_share:.0%}" if scenario.timeout_share is not None and scenario.breakdowns else ""
     changes = "" if scenario.leader_changes is None else str(scenario.leader_changes)
     return (
-        f'<tr class="{VERDICT_CLASSES[scenario.verdict]}"><td><a href="#{escape_html(scenario.name)}">{escape_html(scenario.name)}</a></td>'
+        f'<tr class="{VERDICT_CLASSES[scenario.verdict]}">'
+        f'<td><a href="#{escape_html(scenario.name)}">{escape_html(scenario.name)}</a></td>'
         f'<td class="mark" title="{scenario.verdict}">{VERDICT_SYMBOLS[scenario.verdict]}</td><td class=n>{gap}</td>'
         f"<td class=wide>{bar}</td><td class=n>{share}</td>"
         + f"<td class=n>{changes}</td>" * (not is_leaderless)
@@ -106,7 +109,8 @@ def _render_bar(breakdown: FailoverBreakdown) -> str:
     """Render an outage as a stacked bar, with hatching for time spent waiting for timers."""
     segments = "".join(
         f'<i class="{segment.phase}{" timer" if segment.timer else ""}" style="flex-grow:{segment.duration_ms:.4f}" '
-        f'title="{escape_html(PHASE_LABELS[segment.phase])}: {segment.duration_ms:.1f} ms – {escape_html(segment.text)}"></i>'
+        f'title="{escape_html(PHASE_LABELS[segment.phase])}: {segment.duration_ms:.1f} ms – '
+        f'{escape_html(segment.text)}"></i>'
         for segment in breakdown.segments
     )
     return f'<span class="strip">{segments}</span>'
@@ -121,7 +125,8 @@ def _render_legend(report: Report) -> str:
 
 def _render_scenario(scenario: ScenarioResult, is_leaderless: bool) -> str:
     parts = [
-        f'<section class="scenario" id="{escape_html(scenario.name)}"><h2><span class="mark {VERDICT_CLASSES[scenario.verdict]}">'
+        f'<section class="scenario" id="{escape_html(scenario.name)}">'
+        f'<h2><span class="mark {VERDICT_CLASSES[scenario.verdict]}">'
         f"{VERDICT_SYMBOLS[scenario.verdict]}</span>{escape_html(scenario.title)}</h2>",
         _render_checks(scenario),
         _render_recording_link(scenario),
@@ -136,7 +141,8 @@ def _render_scenario(scenario: ScenarioResult, is_leaderless: bool) -> str:
 
 def _render_checks(scenario: ScenarioResult) -> str:
     items = "".join(
-        f'<li class="{VERDICT_CLASSES[check.verdict]}"><b>{VERDICT_SYMBOLS[check.verdict]}</b><span>{escape_html(check.name)}'
+        f'<li class="{VERDICT_CLASSES[check.verdict]}"><b>{VERDICT_SYMBOLS[check.verdict]}</b>'
+        f"<span>{escape_html(check.name)}"
         + (f"<small>{escape_html(check.text)}</small>" if check.text else "")
         + "</span></li>"
         for check in scenario.checks
@@ -148,7 +154,10 @@ def _render_recording_link(scenario: ScenarioResult) -> str:
     if not scenario.recording:
         return ""
     label = "the events before the violation" if scenario.verdict == VIOLATION else "the longest outage"
-    return f'<p class="recording"><a href="{escape_html(scenario.recording_name)}">▶ Play {label}</a>, message by message.</p>'
+    return (
+        f'<p class="recording"><a href="{escape_html(scenario.recording_name)}">▶ Play {label}</a>, '
+        "message by message.</p>"
+    )
 
 
 def _render_figures(scenario: ScenarioResult, is_leaderless: bool) -> str:
@@ -159,7 +168,9 @@ def _render_figures(scenario: ScenarioResult, is_leaderless: bool) -> str:
     lanes = "node availability" if is_leaderless else "each node's view of the leader (thick: leader, thin: follower)"
     if len(scenario.breakdowns) > 3:
         figures.append(
-            _render_figure(plots.many(scenario.breakdowns), "The longest client outage of each failover, by phase.")
+            _render_figure(
+                plots.plot_breakdowns(scenario.breakdowns), "The longest client outage of each failover, by phase."
+            )
         )
         order = sorted(range(len(scenario.breakdowns)), key=lambda index: scenario.breakdowns[index].gap_ms)
         selected = [(order[len(order) // 2], "The median failover"), (order[-1], "The worst failover")]
@@ -173,10 +184,10 @@ def _render_figures(scenario: ScenarioResult, is_leaderless: bool) -> str:
             text += " Note: " + "; ".join(breakdown.notes) + "."
         figures.append(_render_figure(plots.plot_failover(scenario, index), text))
     if len(scenario.breakdowns) <= 3:
-        figures.append(_render_figure(plots.overview(scenario), "Request latency over the whole run."))
+        figures.append(_render_figure(plots.plot_latency(scenario), "Request latency over the whole run."))
         if any(scenario.plot_data.lanes.values()):
             text = "Node availability" if is_leaderless else "Each node's view of the leader"
-            figures.append(_render_figure(plots.timeline(scenario), f"{text}. Black: down. Hatched: paused."))
+            figures.append(_render_figure(plots.plot_leadership(scenario), f"{text}. Black: down. Hatched: paused."))
     return "\n".join(figures)
 
 
@@ -202,8 +213,10 @@ def _render_breakdowns(scenario: ScenarioResult) -> str:
 
 def _render_segment_table(breakdown: FailoverBreakdown, client_breakdowns: Sequence[FailoverBreakdown]) -> str:
     rows = "".join(
-        f'<tr><td><i class="dot {segment.phase}"></i>{PHASE_LABELS[segment.phase]}</td><td>{escape_html(segment.text)}</td>'
-        f"<td class=n>{segment.start_ms:,.1f}</td><td class=n>{segment.duration_ms:,.1f}</td><td>{escape_html(segment.timer)}</td></tr>"
+        f'<tr><td><i class="dot {segment.phase}"></i>{PHASE_LABELS[segment.phase]}</td>'
+        f"<td>{escape_html(segment.text)}</td>"
+        f"<td class=n>{segment.start_ms:,.1f}</td><td class=n>{segment.duration_ms:,.1f}</td>"
+        f"<td>{escape_html(segment.timer)}</td></tr>"
         for segment in breakdown.segments
         if segment.duration_ms >= 0.05
     )
@@ -222,7 +235,10 @@ def _render_segment_table(breakdown: FailoverBreakdown, client_breakdowns: Seque
     if breakdown.uncertainty_ms >= 0.1:
         text += f" Timestamps from different hosts are accurate to ± {breakdown.uncertainty_ms:.1f} ms."
     if len(client_breakdowns) > LISTED_CLIENTS_MAX:
-        text += f" {len(client_breakdowns)} clients waited {client_breakdowns[-1].gap_ms:,.1f} to {client_breakdowns[0].gap_ms:,.1f} ms."
+        text += (
+            f" {len(client_breakdowns)} clients waited "
+            f"{client_breakdowns[-1].gap_ms:,.1f} to {client_breakdowns[0].gap_ms:,.1f} ms."
+        )
     elif len(client_breakdowns) > 1:
         outages = ", ".join(f"client {item.client} {item.gap_ms:,.1f} ms" for item in client_breakdowns)
         text += f" All clients: {escape_html(outages)}."
@@ -244,7 +260,8 @@ def _render_phase_table(breakdowns: Sequence[FailoverBreakdown]) -> str:
         rows.append(f"<tr><td>{name}</td>{cells}<td class=n><b>{gap:,.1f}</b></td><td class=n>{share:.0%}</td></tr>")
     return (
         f"<p>{len(breakdowns)} failovers. Each column is computed independently, so rows do not add up.</p>"
-        f"<table class=parts><thead><tr><th>ms</th>{header}<th class=n>outage</th><th class=n>timeouts</th></tr></thead>"
+        f"<table class=parts><thead><tr><th>ms</th>{header}<th class=n>outage</th>"
+        "<th class=n>timeouts</th></tr></thead>"
         f"<tbody>{''.join(rows)}</tbody></table>"
     )
 

@@ -18,8 +18,8 @@ def render_markdown(report: Report) -> str:
         share = "" if scenario.timeout_share is None else f"{scenario.timeout_share:.0%}"
         changes = "" if scenario.leader_changes is None else scenario.leader_changes
         lines.append(
-            f"| [{scenario.name}](#{scenario.name}) | {VERDICT_SYMBOLS[scenario.verdict]} {scenario.verdict} | {gap} | {share} |"
-            + f" {changes} |" * (not report.is_leaderless)
+            f"| [{scenario.name}](#{scenario.name}) | {VERDICT_SYMBOLS[scenario.verdict]} {scenario.verdict} "
+            f"| {gap} | {share} |" + f" {changes} |" * (not report.is_leaderless)
         )
     for scenario in report.scenarios:
         lines += _render_scenario(scenario)

@@ -113,7 +113,10 @@ class ProgressReporter(Reporter):
         scenario, load = experiment.scenario, experiment.load
         fault_count = len(scenario.faults)
         total_suffix = "" if self._rounds is None else f"/{self._rounds:,}"
-        text = f"{fault_count:,}{total_suffix} faults in {format_elapsed(experiment.elapsed_s)}, {load.completed:,} requests completed"
+        text = (
+            f"{fault_count:,}{total_suffix} faults in {format_elapsed(experiment.elapsed_s)}, "
+            f"{load.completed:,} requests completed"
+        )
         if self._console.is_terminal:
             bar = Table.grid(padding=(0, 1))
             bar.add_row(ProgressBar(self._rounds, fault_count, width=40), Text(text, "dim"))

@@ -43,16 +43,16 @@ def test_demo_json_output(tmp_path: Path) -> None:
 
 
 def test_unsupported_soak_fault_is_inconclusive(tmp_path: Path) -> None:
-    result = run("paxoscluster", "soak", "--world", "simulated", "--kind", "cut power", "--dir", tmp_path / "soak")
-    assert (result.returncode, "cannot have the fault" in result.stdout) == (4, True), result
+    result = run("paxoscluster", "soak", "--backend", "simulated", "--fault", "power-loss", "--dir", tmp_path / "soak")
+    assert (result.returncode, "does not support" in result.stdout) == (4, True), result
 
 
-@pytest.mark.parametrize(("fault", "message"), [("cut power", "cannot have the"), ("kill-leeder", "unknown fault")])
+@pytest.mark.parametrize(("fault", "message"), [("power-loss", "does not support"), ("kill-leeder", "unknown fault")])
 def test_unsupported_fault_in_custom_experiment_is_inconclusive(tmp_path: Path, fault: str, message: str) -> None:
     (tmp_path / "own.py").write_text(
         f"async def own(experiment):\n await experiment.start()\n await experiment.inject({fault!r})"
     )
-    result = run("paxoscluster", "experiment", tmp_path / "own.py", "--world", "simulated", "--dir", tmp_path / "run")
+    result = run("paxoscluster", "experiment", tmp_path / "own.py", "--backend", "simulated", "--dir", tmp_path / "run")
     assert (result.returncode, message in result.stdout) == (4, True), result
     assert result.stdout.endswith("add: --report DIRECTORY\n")
 
@@ -61,7 +61,7 @@ def test_unsupported_fault_in_custom_experiment_is_inconclusive(tmp_path: Path, 
     ("args", "message"), [("soak --inventory .", "cannot be combined"), ("auction", "cannot be simulated")]
 )
 def test_simulated_backend_is_rejected_when_real_nodes_are_required(args: str, message: str) -> None:
-    result = run("paxoscluster", *args.split(), "--world", "simulated")
+    result = run("paxoscluster", *args.split(), "--backend", "simulated")
     assert (result.returncode, message in result.stderr) == (2, True), result
 
 
@@ -81,7 +81,7 @@ def test_short_soak_passes(tmp_path: Path) -> None:
     (scenario,) = report["scenarios"]
     assert report["verdict"] == "ok"
     assert len(scenario["faults"]) == 8
-    assert {"change members", "next version", "upgrade", "lose disk"} <= {
+    assert {"membership-change", "version-change", "upgrade", "disk-loss"} <= {
         impact["name"] for impact in scenario["faults"]
     }
     assert "the restored cluster matches the backup" in {check["name"] for check in scenario["checks"]}
@@ -91,7 +91,7 @@ def test_short_soak_passes(tmp_path: Path) -> None:
 
 
 def test_restored_backup_is_compared_before_leases_expire() -> None:
-    args = ("--rounds", 1, "--seed", 1, "--kind", "freeze follower", "--application", "kv", "--output", "json")
+    args = ("--rounds", 1, "--seed", 1, "--fault", "pause-follower", "--application", "kv", "--output", "json")
     output = check_output("paxoscluster", "soak", *args, "--overlap", 1)
     assert "the restored cluster matches the backup" in output
     assert "1 overlapped with a fault" in output
@@ -102,10 +102,10 @@ INJECTED_BUGS = [
         """
         import sys
         if "paxos_twisted.server" in sys.orig_argv:
-            from paxos_twisted.statemachine.sessions import Sessions
-            Sessions.find = lambda self, command: None
+            from paxos_twisted.statemachine.sessions import SessionManager
+            SessionManager.find = lambda self, command: None
         """,
-        ("--kind", "kill leader", "--rounds", 60),  # Enough rounds for a client to retry an applied command.
+        ("--fault", "kill-leader", "--rounds", 60),  # Enough rounds for a client to retry an applied command.
         id="no deduplication",
     ),
     pytest.param(
@@ -120,7 +120,7 @@ INJECTED_BUGS = [
                 return apply(self, op, client)
             Bank.apply = wrong
         """,
-        ("--kind", "kill follower", "--rounds", 1),
+        ("--fault", "kill-follower", "--rounds", 1),
         id="diverging replica",
     ),
 ]
@@ -154,7 +154,7 @@ def test_soak_fails_when_node_cannot_restart(tmp_path: Path) -> None:
             """
         )
     )
-    args = ["soak", "--rounds", "3", "--seed", "2", "--kind", "kill all", "--dir", str(tmp_path / "soak")]
+    args = ["soak", "--rounds", "3", "--seed", "2", "--fault", "kill-all", "--dir", str(tmp_path / "soak")]
     result = run("paxoscluster", *args, env={"PYTHONPATH": str(tmp_path)})
     assert result.returncode == 3, result.stdout + result.stderr
     assert "node 2 exited" in result.stdout
@@ -163,7 +163,7 @@ def test_soak_fails_when_node_cannot_restart(tmp_path: Path) -> None:
 
 def test_failover_reports_each_run(tmp_path: Path) -> None:
     result = run(
-        "paxoscluster", "failover", "--times", 2, "--seed", 1, "--output", "json", env={"TMPDIR": str(tmp_path)}
+        "paxoscluster", "failover", "--runs", 2, "--seed", 1, "--output", "json", env={"TMPDIR": str(tmp_path)}
     )
     assert result.returncode in {0, 3}, result.stderr  # A busy host may exceed the outage limits.
     (scenario,) = json.loads(result.stdout)["scenarios"]

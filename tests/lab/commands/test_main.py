@@ -86,4 +86,4 @@ def test_running_cluster_is_discovered_from_subdirectory(
     kill.make_context("kill", ["leader"])
     assert f"local; to select the other cluster, pass --dir {kv_dir}" in capsys.readouterr().err
     discover_config("kv")
-    assert f"type: paxoscluster up --dir {kv_dir}" in capsys.readouterr().err
+    assert f"run: paxoscluster up --dir {kv_dir}" in capsys.readouterr().err

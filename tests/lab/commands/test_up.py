@@ -110,7 +110,7 @@ def test_up_succeeds_when_minority_fails_to_start(local_cluster: LocalCluster, f
         result = run("paxoscluster", "up", "--detach", "--dir", local_cluster.directory)
     assert result.returncode == 0, result.stderr
     assert "warning: node 2 exited:" in result.stderr
-    assert re.search("★ node [13] leads", result.stdout)
+    assert re.search("★ leader: node [13]", result.stdout)
     assert local_cluster.alive() == [1, 3]
 
 
@@ -193,12 +193,12 @@ def test_supervisor_exits_after_down_and_stops_only_its_own_nodes(local_cluster:
     dir_args = ("--dir", local_cluster.directory)
     with run_in_background("up", *dir_args) as first:
         assert first.stdout is not None
-        assert any("leads" in line for line in first.stdout)
+        assert any("leader: node" in line for line in first.stdout)
         first.send_signal(signal.SIGSTOP)  # Suspend the first supervisor until the second is running.
         assert "stopped: nodes 1, 2, 3" in check_output("paxoscluster", "down", *dir_args)
         with run_in_background("up", *dir_args) as second:
             assert second.stdout is not None
-            assert any("leads" in line for line in second.stdout)
+            assert any("leader: node" in line for line in second.stdout)
             processes = [local_cluster.process(node) for node in local_cluster.members]
             first.send_signal(signal.SIGINT)
             first.send_signal(signal.SIGCONT)

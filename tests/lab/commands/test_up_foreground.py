@@ -26,7 +26,7 @@ class Terminal:
         self.directory = directory
         python, *args = *program_argv("paxoscluster"), "up", "--dir", str(directory)
         self.child = pexpect.spawn(python, args, dimensions=(40, 100), encoding="utf-8", timeout=TIMEOUT_S)
-        self.child.expect("leads")
+        self.child.expect("leader: node")
         self.output = ""
         self._reader = threading.Thread(target=self._read)
         self._reader.start()
@@ -41,7 +41,7 @@ class Terminal:
         processes = [self.cluster.process(node) for node in self.cluster.members]
         return [process for process in processes if process is not None]
 
-    def end_position(self, signum: Signals) -> int | None:
+    def end(self, signum: Signals) -> int | None:
         """Send a signal and wait for the exit. Return the exit code, or None if the signal killed the process."""
         self.child.kill(signum)
         self._reader.join(4 * TIMEOUT_S)
@@ -55,21 +55,21 @@ def terminal(tmp_path: Path) -> Iterator[Terminal]:
     """Yield a cluster that is running in the foreground."""
     session = Terminal(tmp_path / "cluster")
     yield session
-    session.end_position(SIGKILL)
+    session.end(SIGKILL)
 
 
 @pytest.mark.parametrize("signum", [SIGINT, SIGTERM])
 def test_signal_stops_all_nodes_gracefully(terminal: Terminal, signum: Signals) -> None:
     processes = terminal.processes()
     assert len(processes) == 3
-    assert terminal.end_position(signum) == 0
+    assert terminal.end(signum) == 0
     assert "all nodes have stopped" in terminal.output
     assert [process.state for process in processes] == [EXITED] * 3
 
 
 def test_nodes_exit_when_supervisor_is_killed(terminal: Terminal) -> None:
     processes = terminal.processes()
-    terminal.end_position(SIGKILL)
+    terminal.end(SIGKILL)
     assert all(process.wait(TIMEOUT_S) for process in processes)
 
 
@@ -79,12 +79,12 @@ def test_restarted_nodes_exit_with_supervisor(terminal: Terminal) -> None:
     assert "node 1 restarted" in check_output("paxoscluster", "restart", 1, "--dir", terminal.directory)
     after = terminal.processes()
     assert after[0] != before[0]
-    terminal.end_position(SIGKILL)
+    terminal.end(SIGKILL)
     assert all(process.wait(TIMEOUT_S) for process in after)
 
 
 def test_interrupted_soak_reports_progress(tmp_path: Path) -> None:
-    python, *args = *program_argv("paxoscluster"), "soak", "--rounds", "500", "--seed", "1", "--kind", "kill follower"
+    python, *args = *program_argv("paxoscluster"), "soak", "--rounds", "500", "--seed", "1", "--fault", "kill-follower"
     env = os.environ | {"TMPDIR": str(tmp_path)}
     child = pexpect.spawn(python, args, dimensions=(40, 100), encoding="utf-8", timeout=TIMEOUT_S, env=env)
     child.expect(r"[1-9]\d*/500 faults")  # The progress display may skip some counts.

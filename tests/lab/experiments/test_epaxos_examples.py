@@ -14,7 +14,7 @@ pytestmark = pytest.mark.simulation
 
 @pytest.fixture(scope="module")
 def scenario() -> dict[str, Any]:
-    result = CliRunner().invoke(cli, ["epaxos-examples", "--world", "simulated", "--seed", "1", "--output", "json"])
+    result = CliRunner().invoke(cli, ["epaxos-examples", "--backend", "simulated", "--seed", "1", "--output", "json"])
     (scenario,) = json.loads(result.stdout)["scenarios"]
     assert isinstance(scenario, dict)
     return scenario
@@ -29,7 +29,7 @@ def summarize_checks(scenario: dict[str, Any]) -> dict[str, str]:
 def find_messages(scenario: dict[str, Any], example: int, sender: int, kind: str) -> list[tuple[set[int], str]]:
     """Return `(receivers, dependencies)` for each message of one type that a replica sent in an example."""
     return [
-        (set(message["receivers"]), re.search(r"after (.*?), seq", message["text"])[1])  # type: ignore[index]
+        (set(message["receivers"]), re.search(r"deps \[(.*?)\], seq", message["text"])[1])  # type: ignore[index]
         for message in scenario["events"]
         if (message["example"], message["sender"]) == (example, sender) and message["text"].startswith(f"{kind}:")
     ]
@@ -41,7 +41,7 @@ def test_sequential_conflicting_writes_take_fast_path(scenario: dict[str, Any]) 
         == summarize_checks(scenario)["1 put a three at replica 3"]
         == "fast"
     )
-    assert find_messages(scenario, 1, 0, "PreAccept") == [({1, 2}, "nothing")]
+    assert find_messages(scenario, 1, 0, "PreAccept") == [({1, 2}, "")]
     assert find_messages(scenario, 1, 3, "PreAccept") == [({0, 4}, "0.0")], "instances are numbered from 0"
     for command_leader in (0, 3):
         receivers = set().union(*(targets for targets, _ in find_messages(scenario, 1, command_leader, "Commit")))

@@ -15,17 +15,17 @@ pytestmark = pytest.mark.simulation
 def run_failover(directory: Path, *args: str) -> dict[str, Any]:
     """Run a simulated failover experiment, and return its scenario from `report.json`."""
     result = CliRunner().invoke(
-        cli, ["failover", "--world", "simulated", "--seed", "5", "--report", str(directory), *args]
+        cli, ["failover", "--backend", "simulated", "--seed", "5", "--report", str(directory), *args]
     )
     assert result.exit_code == 0, result.output
-    assert "waits" in (directory / "index.html").read_text("utf-8")
+    assert "longest outage" in (directory / "index.html").read_text("utf-8")
     (scenario,) = json.loads((directory / "report.json").read_text("utf-8"))["scenarios"]
     assert isinstance(scenario, dict)
     return scenario
 
 
 def test_each_leader_kill_has_a_breakdown(tmp_path: Path) -> None:
-    scenario = run_failover(tmp_path, "--times", "4")
+    scenario = run_failover(tmp_path, "--runs", "4")
     assert len(scenario["breakdowns"]) == 4
     for breakdown in scenario["breakdowns"]:
         assert sum(segment["stop_ms"] - segment["start_ms"] for segment in breakdown["segments"]) == breakdown["gap_ms"]
@@ -37,12 +37,12 @@ def test_each_leader_kill_has_a_breakdown(tmp_path: Path) -> None:
 
 
 def test_paused_leader_outage_is_mostly_timeouts(tmp_path: Path) -> None:
-    (breakdown,) = run_failover(tmp_path, "--times", "1", "--kind", "pause")["breakdowns"]
+    (breakdown,) = run_failover(tmp_path, "--runs", "1", "--fault", "pause")["breakdowns"]
     assert "failure detector timeout" in breakdown["timers_ms"]
     assert breakdown["timer_share"] > 0.5
 
 
 def test_follower_restart_causes_no_failover(tmp_path: Path) -> None:
-    scenario = run_failover(tmp_path, "--times", "4", "--kind", "restart")
+    scenario = run_failover(tmp_path, "--runs", "4", "--fault", "restart")
     assert not scenario["breakdowns"]
     assert scenario["leader_changes"] == 0

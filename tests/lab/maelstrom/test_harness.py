@@ -274,7 +274,7 @@ def test_correct_and_buggy_stores_are_graded_in_one_run(tmp_path: Path) -> None:
         with Browser(tmp_path / "browser") as browser:
             browser.open(f"file://{recording}")
             assert "not linearizable" in browser.wait("document.querySelector('h1')?.innerText")
-            assert "receives" in browser.run("document.querySelector('.story').innerText")
+            assert "receives" in browser.run("document.querySelector('.events').innerText")
 
 
 @pytest.mark.integration
