@@ -306,7 +306,7 @@ class LeaderRole:
         if replica.disk is DiskState.FULL or acceptor.corrupt_slots:  # Corrupt votes must be repaired first.
             return
         self.proposer.increase_crnd(max(acceptor.rnd, self.election.leader_rnd, self._round_hint))
-        prepare: Prepare = self.proposer.prepare_reconfiguration()
+        prepare: Prepare = self.proposer.prepare()
         promise = acceptor.handle_prepare(prepare)
         assert promise is not None
         self.role = CANDIDATE

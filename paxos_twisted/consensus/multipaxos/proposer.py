@@ -72,7 +72,7 @@ class Proposer:
         self.crnd = self.node + steps * self.stride
         self.reset_phase1()
 
-    def prepare_reconfiguration(self) -> Prepare:
+    def prepare(self) -> Prepare:
         """Start phase 1 of the current round for all slots after `adu`."""
         self.reset_phase1()
         return Prepare(self.node, self.adu + 1, self.crnd)

@@ -151,7 +151,7 @@ def test_l5_38_promise_after_quorum_is_ignored() -> None:
 
 def leading_proposer(alpha: int = 1, *votes: tuple[int, int, bytes]) -> Proposer:
     proposer = Proposer(node_id(2), 3, alpha=alpha)
-    proposer.prepare_reconfiguration()
+    proposer.prepare()
     proposer.handle_promise(make_promise(0, 2, *votes))
     proposer.handle_promise(make_promise(1, 2))
     return proposer
@@ -224,7 +224,7 @@ def test_l5_43_proposer_increases_round_until_promised() -> None:
     acceptor.handle_prepare(Prepare(node_id(3), 0, 3003))
     proposer = Proposer(node_id(2), 3, stride=1000)
     attempts = 0
-    while acceptor.handle_prepare(proposer.prepare_reconfiguration()) is None:
+    while acceptor.handle_prepare(proposer.prepare()) is None:
         proposer.increase_crnd()
         attempts += 1
     assert (attempts, proposer.crnd) == (4, 4002)
@@ -302,10 +302,10 @@ def test_l5_49_empty_queue_sends_nothing() -> None:
 
 def test_l5_50_and_51_prepare_starts_after_adu() -> None:
     proposer = Proposer(node_id(2), 3)
-    assert proposer.prepare_reconfiguration() == Prepare(node_id(2), 0, 2)
+    assert proposer.prepare() == Prepare(node_id(2), 0, 2)
     proposer.advance(7)
     proposer.advance(5)  # Ignored, because adu never decreases.
-    assert proposer.prepare_reconfiguration() == Prepare(node_id(2), 8, 2)
+    assert proposer.prepare() == Prepare(node_id(2), 8, 2)
 
 
 def test_l5_53_decision_contains_value_and_slot() -> None:
@@ -415,7 +415,7 @@ def test_l5_13_to_16_and_52_standalone_roles_decide_values() -> None:
     proposer = Proposer(node_id(2), 3)
     acceptors = [Acceptor(node_id(node)) for node in range(3)]
     learner = Learner(node_id(0), 3)
-    prepare = proposer.prepare_reconfiguration()
+    prepare = proposer.prepare()
     for acceptor in acceptors:
         promise = acceptor.handle_prepare(prepare)
         assert promise is not None

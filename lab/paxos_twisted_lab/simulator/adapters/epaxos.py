@@ -172,7 +172,8 @@ class EPaxosInvariants(PartialOrderInvariants):
                 durable_vote = self.pre_accepts.get((message.replica, message.slot), {}).get(node)
                 if durable_vote != (message.deps, message.seq):
                     self.report_rule_breach(
-                        f"promise-integrity: node {node} replies with {message!r}, but its durable vote is {durable_vote!r}"
+                        f"promise-integrity: node {node} replies with {message!r}, but its durable vote is "
+                        f"{durable_vote!r}"
                     )
             case Accept():
                 self._on_accept(node, message)
@@ -187,7 +188,8 @@ class EPaxosInvariants(PartialOrderInvariants):
                 value = InstanceValue(message.deps, message.seq, message.body == NOOP)
                 if not value.is_noop and message.body not in (None, self._get_initial_proposal(instance_id).body):
                     raise InvariantError(
-                        f"instance-agreement: node {node} commits commands that the command leader did not propose [{message!r}]"
+                        f"instance-agreement: node {node} commits commands that the command leader did not "
+                        f"propose [{message!r}]"
                     )
                 self.decide(node, instance_id, value)
             case Prepare():
@@ -199,7 +201,8 @@ class EPaxosInvariants(PartialOrderInvariants):
                 initial = self._get_initial_proposal((message.replica, message.slot))
                 if (message.deps, message.seq, message.body) != initial[:3]:
                     raise InvariantError(
-                        f"instance-agreement: node {node} validates a value other than the initial proposal [{message!r}]"
+                        f"instance-agreement: node {node} validates a value other than the initial "
+                        f"proposal [{message!r}]"
                     )
 
     def _get_initial_proposal(self, instance_id: InstanceId) -> InitialProposal:
@@ -215,7 +218,8 @@ class EPaxosInvariants(PartialOrderInvariants):
         owner = self.command_leader(replica) if ballot == 0 else ballot % ROUND_STRIDE
         if owner != node:
             raise InvariantError(
-                f"uniqueness: node {node} uses ballot {ballot} of instance {(replica, slot)}, which belongs to another node",
+                f"uniqueness: node {node} uses ballot {ballot} of instance {(replica, slot)}, which "
+                "belongs to another node",
                 slots=[(replica, slot)],
             )
         incarnation = self.views[node].incarnation
@@ -269,7 +273,8 @@ class EPaxosInvariants(PartialOrderInvariants):
         decided = self.decided.get(instance_id)
         if decided is not None and decided != value and self.deciding_ballots[instance_id] < ballot:
             raise InvariantError(
-                f"instance-agreement: instance {instance_id} is decided, but ballot {ballot} proposes a different value "
+                f"instance-agreement: instance {instance_id} is decided, but ballot {ballot} proposes a "
+                "different value "
                 f"[{decided!r}, {value!r}]",
                 slots=[instance_id],
             )
@@ -330,7 +335,8 @@ class EPaxosInvariants(PartialOrderInvariants):
             pre_accepts = self.pre_accepts.setdefault(instance_id, {})
             if pre_accepts.setdefault(node, value[:2]) != value[:2]:
                 self.report_rule_breach(
-                    f"promise-integrity: node {node} pre-accepts {instance_id} again with different attributes: {record!r}"
+                    f"promise-integrity: node {node} pre-accepts {instance_id} again with different "
+                    f"attributes: {record!r}"
                 )
             if self.accepts.get(instance_id, {}).get(node):
                 self.report_rule_breach(
@@ -360,7 +366,8 @@ class EPaxosInvariants(PartialOrderInvariants):
         if existing is not None:
             if existing != value:
                 raise InvariantError(
-                    f"instance-agreement: instance {instance_id} has two decided values [{existing!r}; node {node}: {value!r}]",
+                    f"instance-agreement: instance {instance_id} has two decided values [{existing!r}; "
+                    f"node {node}: {value!r}]",
                     slots=[instance_id],
                 )
             return
@@ -378,7 +385,8 @@ class EPaxosInvariants(PartialOrderInvariants):
         for other_ballot, proposed in self.proposed.get(instance_id, {}).items():
             if other_ballot > ballot and proposed != value:
                 raise InvariantError(
-                    f"instance-agreement: instance {instance_id} is decided, but ballot {other_ballot} proposes a different value "
+                    f"instance-agreement: instance {instance_id} is decided, but ballot {other_ballot} "
+                    "proposes a different value "
                     f"[{value!r}, {proposed!r}]",
                     slots=[instance_id],
                 )
@@ -391,7 +399,8 @@ class EPaxosInvariants(PartialOrderInvariants):
                 other_deps = self.decided[other].deps
                 if other[1] > value.deps[other[0]] and instance_id[1] > other_deps[instance_id[0]]:
                     raise InvariantError(
-                        f"dependency-visibility: instance {instance_id} and instance {other} interfere, and neither depends on the other "
+                        f"dependency-visibility: instance {instance_id} and instance {other} interfere, "
+                        "and neither depends on the other "
                         f"[{value!r}, {self.decided[other]!r}]",
                         slots=[instance_id, other],
                     )

@@ -155,7 +155,8 @@ class MultiPaxosInvariants(LogInvariants):
             chosen = self.chosen.get(slot)
             if chosen is not None and chosen[0] < rnd and chosen[1] != value:
                 raise InvariantError(
-                    f"agreement: slot {slot} was chosen in round {chosen[0]}, but round {rnd} proposes a different value",
+                    f"agreement: slot {slot} was chosen in round {chosen[0]}, but round {rnd} proposes a "
+                    "different value",
                     slots=[slot],
                     rounds=[chosen[0], rnd],
                 )
@@ -230,7 +231,8 @@ class MultiPaxosInvariants(LogInvariants):
         for slot, vrnd in view.latest_vote_rounds.items():
             if start <= slot and vrnd < rnd and reported.get(slot, NO_ROUND) < vrnd:
                 self.report_rule_breach(
-                    f"promise-integrity: node {node} promises round {rnd} but omits its vote for slot {slot}, round {vrnd}",
+                    f"promise-integrity: node {node} promises round {rnd} but omits its vote for slot "
+                    f"{slot}, round {vrnd}",
                     slots=[slot],
                     rounds=[rnd, vrnd],
                 )
@@ -294,7 +296,8 @@ class MultiPaxosInvariants(LogInvariants):
             for other_rnd in self._rounds_by_slot[slot]:
                 if other_rnd > rnd and self.proposed[slot, other_rnd] != value:
                     raise InvariantError(
-                        f"agreement: slot {slot} is chosen in round {rnd}, but round {other_rnd} proposed a different value",
+                        f"agreement: slot {slot} is chosen in round {rnd}, but round {other_rnd} proposed "
+                        "a different value",
                         slots=[slot],
                         rounds=[rnd, other_rnd],
                     )

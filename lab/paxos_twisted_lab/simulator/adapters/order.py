@@ -149,7 +149,8 @@ class PartialOrderInvariants(Invariants):
         if execution_id in self.outcomes:
             if self.outcomes[execution_id] != result:
                 raise InvariantError(
-                    f"state-equality: {command!r} returned {result!r} on node {node} but {self.outcomes[execution_id]!r} on "
+                    f"state-equality: {command!r} returned {result!r} on node {node} but "
+                    f"{self.outcomes[execution_id]!r} on "
                     "another node"
                 )
             return
@@ -203,7 +204,8 @@ class PartialOrderInvariants(Invariants):
             predecessor_hash = view.executed_hash if writes else view.writes_hash
             if self._predecessor_hashes.setdefault(execution_id, predecessor_hash) != predecessor_hash:
                 raise InvariantError(
-                    f"execution-order: node {node} executes a global command after a different set of commands [{execution_id}]"
+                    f"execution-order: node {node} executes a global command after a different set of "
+                    f"commands [{execution_id}]"
                 )
         id_hash = int.from_bytes(blake2b(repr(execution_id).encode(), digest_size=12).digest(), "big")
         view.executed_hash += id_hash
@@ -219,7 +221,8 @@ class PartialOrderInvariants(Invariants):
         state_hash = blake2b(msgspec.msgpack.encode([[*table.items()] for table in tables])).hexdigest()
         if self._state_hashes.setdefault(view.executed_hash, state_hash) != state_hash:
             raise InvariantError(
-                f"state-equality: the state of node {node} differs from that of a peer after the same {view.count} commands"
+                f"state-equality: the state of node {node} differs from that of a peer after the same "
+                f"{view.count} commands"
             )
         snapshot = ReplicaView()
         snapshot.copy_from(view)

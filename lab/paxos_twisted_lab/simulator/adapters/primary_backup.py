@@ -63,7 +63,8 @@ class ViewLogInvariants(MultiPaxosInvariants):
         view = self.acceptor_views[node]
         if snapshot.rnd < view.durable_rnd:
             self.report_rule_breach(
-                f"promise-integrity: the view snapshot of node {node} lowers its promised round from {view.durable_rnd} "
+                f"promise-integrity: the view snapshot of node {node} lowers its promised round from "
+                f"{view.durable_rnd} "
                 f"to {snapshot.rnd}",
                 rounds=[view.durable_rnd, snapshot.rnd],
             )
@@ -214,7 +215,8 @@ class PrimaryBackupInvariants(LogInvariants):
         for slot in range(len(self.commands), ack.slot + 1):
             if (slot, ack.view_number) not in self.stored[node] and not self._is_committed_after_reconfiguration(slot):
                 self.report_rule_breach(
-                    f"promise-integrity: node {node} acknowledges slot {slot} of view {ack.view_number}, which is not durable",
+                    f"promise-integrity: node {node} acknowledges slot {slot} of view {ack.view_number}, "
+                    "which is not durable",
                     slots=[slot],
                 )
 
@@ -252,7 +254,8 @@ class PrimaryBackupInvariants(LogInvariants):
             case ViewEnteredRecord():
                 if record.view_number < self.durable_view_numbers[node]:
                     self.report_rule_breach(
-                        f"promise-integrity: the durable view of node {node} drops from {self.durable_view_numbers[node]} to "
+                        f"promise-integrity: the durable view of node {node} drops from "
+                        f"{self.durable_view_numbers[node]} to "
                         f"{record.view_number}",
                         rounds=[self.durable_view_numbers[node], record.view_number],
                     )

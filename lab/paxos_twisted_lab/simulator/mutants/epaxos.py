@@ -189,7 +189,12 @@ def _preaccept_after_ballot(patch: Any) -> None:
     patch(Acceptor, "handle_pre_accept", mutated)
 
 
-@epaxos("epaxos-accept-below-ballot", "An acceptor never votes below the ballot that it has joined.", 80, "partial broadcast")
+@epaxos(
+    "epaxos-accept-below-ballot",
+    "An acceptor never votes below the ballot that it has joined.",
+    80,
+    "partial broadcast",
+)
 def _accept_below_ballot(patch: Any) -> None:
     handle = Acceptor.handle_accept
 
@@ -247,7 +252,12 @@ def _one_ballot_variable(patch: Any) -> None:
     patch(Acceptor, "handle_prepare", mutated)
 
 
-@epaxos("epaxos-initial-deps-ignored", "Recovery counts only pre-accepts that match the initial proposal.", 200, "partial broadcast")
+@epaxos(
+    "epaxos-initial-deps-ignored",
+    "Recovery counts only pre-accepts that match the initial proposal.",
+    200,
+    "partial broadcast",
+)
 def _initial_deps_ignored(patch: Any) -> None:
     handle = Acceptor.handle_prepare
 
@@ -260,7 +270,12 @@ def _initial_deps_ignored(patch: Any) -> None:
     patch(Acceptor, "handle_prepare", mutated)
 
 
-@epaxos("epaxos-validation-skipped", "Recovery validates a possible fast-path commit against conflicts.", 200, "partial broadcast")
+@epaxos(
+    "epaxos-validation-skipped",
+    "Recovery validates a possible fast-path commit against conflicts.",
+    200,
+    "partial broadcast",
+)
 def _validation_skipped(patch: Any) -> None:
     on_reply = Recovery.on_validate_reply
 
