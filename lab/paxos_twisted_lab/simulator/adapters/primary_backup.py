@@ -311,7 +311,10 @@ class PrimaryBackupInvariants(LogInvariants):
                 number for number, stop in self.inherited_stops.items() if number > view_number and stop <= slot
             ]
             if later_views:
-                error_message = f"agreement: slot {slot} is committed in view {view_number}, but view {later_views[0]} started without it"
+                error_message = (
+                    f"agreement: slot {slot} is committed in view {view_number}, "
+                    f"but view {later_views[0]} started without it"
+                )
             else:
                 committed.append(view_number)
         if self.is_safe and not committed:
