@@ -1,5 +1,4 @@
-// A minimal client that uses only the standard library. See docs/wire.md.
-// Run `node plain_sockets.mjs` in the directory where you ran `paxoscluster up`.
+// A standard-library client (see docs/wire.md). Run it with `node` in the directory where you ran `paxoscluster up`.
 import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";

@@ -1,7 +1,4 @@
-"""A minimal client that uses only the standard library. See docs/wire.md.
-
-Run `python plain_sockets.py` in the directory where you ran `paxoscluster up`.
-"""
+"""A standard-library client (see docs/wire.md). Run it in the directory where you ran `paxoscluster up`."""
 
 import json, random, socket, ssl, time
 from contextlib import suppress

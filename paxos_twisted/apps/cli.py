@@ -48,7 +48,7 @@ class CliArgument(NamedTuple):
     """The keyword passed to `CliCommand.make_op`. Help text shows it in uppercase."""
     prompt: str
     """The label used to prompt for the argument and to prefix its error messages."""
-    scan: Callable[[str], Any]
+    read: Callable[[str], Any]
     """The parser for the argument's text. It raises `ValueError` with a message that omits the label."""
     accepts_stdin: bool = False
     """Whether a subcommand reads the argument from stdin if it is omitted. Valid only on the last required argument."""

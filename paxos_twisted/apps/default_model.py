@@ -33,7 +33,7 @@ class StateMachineModel(CheckerModel[Any, Any]):
         self._encode = msgspec.msgpack.Encoder().encode
         self._loaded_rows = self._empty_rows = self._dump_rows()
 
-    def prepare_reconfiguration(self, operations: Sequence[Operation[Any, Any]]) -> None:
+    def prepare(self, operations: Sequence[Operation[Any, Any]]) -> None:
         """Partition the state by key if every operation touches exactly one, which makes the search much faster."""
         footprints = [self._machine.footprint(operation.op) for operation in operations]
         self._is_partitioned = all(len(footprint.keys) == 1 and not footprint.everything for footprint in footprints)

@@ -107,7 +107,7 @@ class Model(Protocol[Op, Result]):
 class PreparableModel(Protocol):
     """A model that needs the entire history to determine which keys an operation touches."""
 
-    def prepare_reconfiguration(self, operations: Sequence[Operation[Any, Any]]) -> None:
+    def prepare(self, operations: Sequence[Operation[Any, Any]]) -> None:
         """Inspect the history. The checker calls this before every search."""
         ...
 
@@ -193,7 +193,7 @@ class CheckerModel(ABC, Generic[Op, Result]):
         Raises:
             msgspec.DecodeError: `raw` is not a valid operation.
         """
-        op: Op = self._op_decoder.scan(raw)
+        op: Op = self._op_decoder.read(raw)
         return op
 
     def decode_result(self, raw: bytes) -> Result:
@@ -202,7 +202,7 @@ class CheckerModel(ABC, Generic[Op, Result]):
         Raises:
             msgspec.DecodeError: `raw` is not a valid result.
         """
-        result: Result = self._result_decoder.scan(raw)
+        result: Result = self._result_decoder.read(raw)
         return result
 
     def op_to_json(self, op: Op) -> dict[str, object]:

@@ -33,7 +33,7 @@ class StructDecoder(Generic[Value]):
     def __init__(self, *structs: type[Value]) -> None:
         self._structs = {get_kind(struct): struct for struct in structs}
 
-    def scan(self, raw: bytes) -> Value:
+    def read(self, raw: bytes) -> Value:
         """Decode a JSON object into the struct named by its `kind`.
 
         Raises:

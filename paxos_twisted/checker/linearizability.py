@@ -49,7 +49,7 @@ class _StagedChecker(Generic[Op, Result]):
         self.model = model
         self.operations = history.operations
         if isinstance(model, PreparableModel):
-            model.prepare_reconfiguration(history.operations)
+            model.prepare(history.operations)
         self.events = history.events()
         self.budget = budget
         self.steps_used = 0

@@ -209,7 +209,7 @@ def test_read_results_are_not_cached_in_session() -> None:
 @pytest.mark.parametrize("op", [make_post(3), History("hall", -4, 7), Rooms("b")], ids=lambda op: type(op).__name__)
 def test_operation_json_round_trip(op: ChatOp) -> None:
     decoder: StructDecoder[ChatOp] = StructDecoder(Post, History, Rooms)
-    assert decoder.scan(msgspec.json.encode(to_json(op))) == op
+    assert decoder.read(msgspec.json.encode(to_json(op))) == op
 
 
 @pytest.mark.parametrize(
@@ -226,7 +226,7 @@ def test_operation_json_round_trip(op: ChatOp) -> None:
 def test_invalid_operation_json_is_rejected(text: bytes, error: str) -> None:
     decoder: StructDecoder[ChatOp] = StructDecoder(Post, History, Rooms)
     with pytest.raises(msgspec.DecodeError, match=error):
-        decoder.scan(text)
+        decoder.read(text)
 
 
 @given(seed=st.integers(0, 2**32))

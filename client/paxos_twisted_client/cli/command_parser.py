@@ -92,7 +92,7 @@ class CommandBuilder:
 
     def _set(self, argument: CliArgument, text: str) -> None:
         try:
-            self.values[argument.name] = argument.scan(text)
+            self.values[argument.name] = argument.read(text)
         except InputError:
             raise
         except ValueError as error:

@@ -74,7 +74,7 @@ class AuctionModel(CheckerModel[AuctionOp, AuctionResult]):
         self._names: list[str] = []  # All auctions in the history, sorted.
         self._restarted: set[str] = set()  # Auctions whose highest bid may have been reset.
 
-    def prepare_reconfiguration(self, operations: Sequence[Operation[AuctionOp, AuctionResult]]) -> None:
+    def prepare(self, operations: Sequence[Operation[AuctionOp, AuctionResult]]) -> None:
         """Collect all auction names, so that an auction omitted from a listing can be checked for absence."""
         names: set[str] = set()
         start_counts: Counter[str] = Counter()

@@ -71,7 +71,7 @@ class ChatModel(CheckerModel[ChatOp, ChatResult]):
         self._names: list[str] = []  # All rooms in the history, sorted.
         self._has_removals = not fresh  # After a possible removal, a new room may start at any position.
 
-    def prepare_reconfiguration(self, operations: Sequence[Operation[ChatOp, ChatResult]]) -> None:
+    def prepare(self, operations: Sequence[Operation[ChatOp, ChatResult]]) -> None:
         """Collect all room names, so that a room omitted from a listing can be checked for absence."""
         names: set[str] = set()
         for operation in operations:

@@ -64,7 +64,7 @@ class KvModel(CheckerModel[KvOp, KvResult]):
         super().__init__(fresh=fresh)
         self._all_keys: list[str] = []  # All keys in the history, sorted.
 
-    def prepare_reconfiguration(self, operations: Sequence[Operation[KvOp, KvResult]]) -> None:
+    def prepare(self, operations: Sequence[Operation[KvOp, KvResult]]) -> None:
         """Collect all keys, so that a key omitted from a listing can be checked for absence."""
         all_keys: set[str] = set()
         for operation in operations:

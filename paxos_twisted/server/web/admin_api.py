@@ -16,7 +16,7 @@ from twisted.logger import Logger
 from paxos_twisted import __version__
 from paxos_twisted.admin.admin_client import MemberStatus
 from paxos_twisted.common.address import parse_address
-from paxos_twisted.common.format_version import LATEST_FORMAT, USERS_FORMAT
+from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import (
     CLOCK_SKEW_TOLERANCE_MS,
     NODE_ID_MAX,
@@ -121,7 +121,10 @@ class AdminApi:
         Raises:
             AdminRequestError: The node has no state, or cannot confirm that its state is current.
         """
-        allow_stale, include_engine_state = params.pop("stale", False) is True, params.pop("whole", False) is True
+        allow_stale, include_engine_state = (
+            params.pop("stale", False) is True,
+            params.pop("include_engine_state", False) is True,
+        )
         learner = _pop_learner_id(params)
         driver = self._require_running(params, allow_stale=allow_stale).driver
         result: Deferred[HttpResponse] = Deferred()
@@ -196,7 +199,7 @@ class AdminApi:
         segment = LogSegment(log_name, Slot(slot), time.monotonic_ns() // 1_000_000, *entries)
         return HttpResponse(200, "application/octet-stream", encode_segment(segment))
 
-    def prepare_reconfiguration(self, params: dict[str, Any]) -> dict[str, Any]:
+    def prepare(self, params: dict[str, Any]) -> dict[str, Any]:
         """Prepare for a membership change, to minimize the pause that clients see.
 
         Preparation expires after a few seconds. Callers repeat the request until every node returns `{"is_ready":
@@ -217,7 +220,7 @@ class AdminApi:
             raise AdminRequestError(f"node {components.driver.node} is in epoch {components.driver.state.epoch}")
         return {
             "is_ready": self._reconfiguration is None
-            or self._reconfiguration.prepare_reconfiguration(components, new_members)
+            or self._reconfiguration.prepare(components, new_members)
         }
 
     def members(self, params: dict[str, Any]) -> dict[str, Any]:
@@ -286,7 +289,7 @@ class AdminApi:
 
     def watch(self, params: dict[str, Any]) -> TraceBatch:
         """Return the trace lines after the stream ID and cursor from the previous response, for `paxosctl watch`."""
-        stream_id, cursor = params.get("watch", ""), params.get("told", 0)
+        stream_id, cursor = params.get("stream_id", ""), params.get("total_lines", 0)
         if not isinstance(stream_id, str) or type(cursor) is not int or cursor < 0:
             raise ValueError("invalid trace stream ID or cursor; use the values from the previous response")
         components = self._require_running({})
@@ -299,7 +302,7 @@ class AdminApi:
     def audit(self, params: dict[str, Any]) -> dict[str, Any]:
         """Return the entries of this node's audit log."""
         self._require_running(params)
-        return {"orders": [*self.authorizer.audit_log.accepted, *self.authorizer.audit_log.rejected]}
+        return {"entries": [*self.authorizer.audit_log.accepted, *self.authorizer.audit_log.rejected]}
 
     def users(self, params: dict[str, Any]) -> "dict[str, Any] | Deferred[dict[str, Any]]":
         """List the users if `params` is empty, and otherwise propose the `UserChange` that it describes.
@@ -323,16 +326,14 @@ class AdminApi:
                 "users": [
                     {
                         "name": user.name,
-                        "rights": user.permissions,
+                        "permissions": user.permissions,
                         "bytes": driver.state.quotas.used_bytes[user_id],
-                        "bytes_max": driver.state.quotas.get_quota(user_id),
+                        "quota_bytes": driver.state.quotas.get_quota(user_id),
                     }
                     for user_id, user in users.table.items()
                     if user_id and user.permissions is not None
                 ]
             }
-        if driver.state.application.format < USERS_FORMAT:
-            raise AdminRequestError("this cluster's format does not support users; run `paxosctl upgrade finalize`")
         result: Deferred[UserChangeOutcome] = Deferred()
         self._inputs.call(driver.change_users, change, result.callback)
 
@@ -349,7 +350,7 @@ class AdminApi:
 
     def _resign(self) -> None:
         driver = self._inputs.driver
-        driver.engine.resign("asked")
+        driver.engine.resign("requested")
         driver.host.flush_soon()
 
     def _require_running(self, params: dict[str, Any], *, allow_stale: bool = False) -> NodeComponents:
@@ -392,15 +393,15 @@ def _parse_members(value: object) -> tuple[MemberInfo, ...]:
 class _UserChangeRequest(msgspec.Struct, forbid_unknown_fields=True):
     """The request body from which a `UserChange` is built."""
 
-    kind: Literal["set", "remove", "log-out", "password", "token", "limit"]
+    kind: Literal["set", "delete", "revoke", "password", "token", "quota"]
     name: str
-    rights: Annotated[
+    permissions: Annotated[
         tuple[Annotated[str, Meta(min_length=1, max_length=PERMISSION_CHARACTERS_MAX)], ...],
         Meta(max_length=PERMISSIONS_MAX),
     ] = ()
-    key: Annotated[str, Meta(pattern="^([0-9a-f]{64})?$")] = ""
-    ends_ms: Annotated[int, Meta(ge=0, lt=1 << 53)] = 0
-    bytes_max: Annotated[int, Meta(ge=0, lt=1 << 53)] = 0
+    token_hash: Annotated[str, Meta(pattern="^([0-9a-f]{64})?$")] = ""
+    expires_ms: Annotated[int, Meta(ge=0, lt=1 << 53)] = 0
+    quota_bytes: Annotated[int, Meta(ge=0, lt=1 << 53)] = 0
     issued_ms: Annotated[
         tuple[Annotated[int, Meta(ge=0, lt=1 << 53)], ...], Meta(max_length=REVOKED_ISSUE_TIMES_MAX)
     ] = ()
@@ -413,7 +414,7 @@ def _parse_user_change(params: dict[str, Any], cluster_clock: ClusterClock, memb
         request = msgspec.convert(params, _UserChangeRequest)
     except msgspec.ValidationError as error:
         raise ValueError(f"users: {error}") from error
-    if request.kind == "log-out" and (node := re.fullmatch("node-([1-9][0-9]{0,2})", request.name)):
+    if request.kind == "revoke" and (node := re.fullmatch("node-([1-9][0-9]{0,2})", request.name)):
         if int(node[1]) in members:
             raise ValueError(f"node {node[1]} is still a member; first run `paxosctl member replace {node[1]} NEW`")
     elif not USER_NAMES.fullmatch(request.name):
@@ -427,7 +428,7 @@ def _parse_user_change(params: dict[str, Any], cluster_clock: ClusterClock, memb
     # Certificates are dated by the caller's clock. A cutoff far ahead of it would revoke certificates that the caller
     # issues later.
     if 0 < (caller_ms := fields.pop("caller_ms")) < now_ms - REVOCATION_AGE_MS_MAX:
-        if request.kind == "log-out":
+        if request.kind == "revoke":
             ahead_s = (now_ms - caller_ms) // 1000
             raise ValueError(f"the cluster's clock is {ahead_s} s ahead of this host's; synchronize the clocks first")
         now_ms = caller_ms
