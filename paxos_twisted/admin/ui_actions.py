@@ -5,9 +5,9 @@ from typing import Final
 
 from paxos_twisted.common.types import NodeId
 
-PARTITION: Final = "cut"
+PARTITION: Final = "partition"
 SLOW: Final = "slow"
-HEAL: Final = "mend"
+HEAL: Final = "heal"
 RESIGN: Final = "resign"
 
 FAULT_RULES: Final[Mapping[str, str]] = {PARTITION: "{node}<->* partition", SLOW: "{node}->* delay=100ms"}

@@ -39,13 +39,13 @@ class PrimaryBackupMetrics(EngineMetrics):
     """View and replication state. Exported only by nodes that run the primary-backup engine."""
 
     changes: int = counter("paxos_view_changes_total", "Total view changes since this node started.")
-    view_number: int = gauge("paxos_view_epoch", "Number of the latest view known to this node.")
+    view_number: int = gauge("paxos_view_number", "Number of the latest view known to this node.")
     backups: int = gauge("paxos_view_backups", "Number of backups in the latest view.")
     member: int = gauge(
         "paxos_view_member", "1 if this node is the primary or a backup in the latest view, otherwise 0."
     )
     lag: dict[str, int] = gauge(
-        "paxos_backup_lag_slots",
+        "paxos_replication_lag_slots",
         "Slots assigned by the primary that the backup has not acknowledged. 0 on other nodes.",
         peer=PEERS,
     )
@@ -68,7 +68,7 @@ class EPaxosMetrics(EngineMetrics):
         path=("fast", "slow", "recovered", "recovered_noop"),
     )
     reproposals: int = counter(
-        "paxos_epaxos_proposed_again_total",
+        "paxos_epaxos_reproposals_total",
         "Total local instances that were committed as no-ops and whose commands were proposed again.",
     )
     recoveries: int = counter("paxos_epaxos_recoveries_total", "Total EPaxos recoveries started by this node.")
@@ -94,10 +94,10 @@ class EPaxosMetrics(EngineMetrics):
         state=("open", "waiting", "executed"),
     )
     local_instances_pending: int = gauge(
-        "paxos_epaxos_own_open", "Instances led by this node that are not yet executed."
+        "paxos_epaxos_local_instances_pending", "Instances led by this node that are not yet executed."
     )
     throttled_commands: int = gauge(
-        "paxos_epaxos_held_commands", "Commands delayed because their keys have too many pending instances."
+        "paxos_epaxos_throttled_commands", "Commands delayed because their keys have too many pending instances."
     )
     keys: int = gauge("paxos_epaxos_conflict_keys", "Number of keys in the conflict index.")
     components: Histogram = histogram(
@@ -114,7 +114,7 @@ class EPaxosMetrics(EngineMetrics):
         counters = engine.counters
         for path in self.commits:
             self.commits[path] = counters[path]
-        self.reproposals = counters["proposed_again"]
+        self.reproposals = counters["reproposals"]
         self.recoveries, self.recoveries_failed = counters["recoveries"], counters["recoveries_failed"]
         self.thrifty_fallbacks, self.executed = counters["thrifty_fallbacks"], counters["executed"]
         self.messages = counters["messages"]

@@ -54,7 +54,7 @@ def to_node_event(event: engine_events.Event) -> NodeEvent | None:
         case engine_events.PeerRejected():
             return NodeEvent(0, "refused", event.node)
         case engine_events.NodeFenced():
-            return NodeEvent(0, "forgotten")
+            return NodeEvent(0, "fenced")
     return None
 
 

@@ -94,7 +94,7 @@ class EventReporter:
         if state is LinkState.LOST and not self.phases.current:
             self.phases.begin(DETECT)
         elif state is LinkState.UP and self.phases.current == DETECT:
-            self.phases.end_position()  # The leader is still alive.
+            self.phases.end()  # The leader is still alive.
 
     def on_event(self, event: Event) -> None:
         """Log an engine event and update the metrics and failover phases that it affects."""
@@ -136,7 +136,7 @@ class EventReporter:
                 phases.begin(FIRST_COMMIT)
                 log.info("decided all slots recovered in round {rnd}", rnd=event.rnd, event="filled")
             case SteppedDown():
-                phases.end_position()
+                phases.end()
                 log.info(
                     "stepped down as leader of round {rnd} ({cause})",
                     rnd=event.rnd,
@@ -212,14 +212,14 @@ class EventReporter:
             case PeerRejected():
                 log.error("{reason}", reason=event.reason, peer=event.node, event="refused")
             case NodeFenced():
-                log.critical("{reason}", reason=event.reason, event="forgotten")
+                log.critical("{reason}", reason=event.reason, event="fenced")
             case RecordRepaired():
                 log.info("repaired corrupt log records up to slot {slot}", slot=event.slot, event="healed")
 
     def on_commit(self, seconds: float) -> None:
         """End the current failover if it was waiting for a first commit, which took `seconds`."""
         if self.phases.current == FIRST_COMMIT:
-            self.phases.end_position(max_duration_s=seconds)
+            self.phases.end(max_duration_s=seconds)
             self.event_log.record("first_commit")
 
     def _on_leader(self, event: LeaderChanged) -> None:
@@ -238,7 +238,7 @@ class EventReporter:
             )
             return
         if event.leader != self.node:
-            self.phases.end_position()  # Another node won the election.
+            self.phases.end()  # Another node won the election.
         transition = "became leader" if event.leader == self.node else f"following node {event.leader}"
         log.info(
             "{transition} in round {rnd} ({cause})",

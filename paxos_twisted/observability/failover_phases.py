@@ -54,13 +54,13 @@ class FailoverTimer:
             for name in metrics.failover_phase:
                 metrics.failover_phase[name] = metrics.failover_phase_start[name] = 0.0
             self._wall_offset_s = self._wall_ns() / NS_PER_SECOND - self._now()
-        self.end_position(ago_s)
+        self.end(ago_s)
         self.current = phase
         self._phase_started_at = self._now() - ago_s
         if not metrics.failover_phase_start[phase]:
             metrics.failover_phase_start[phase] = self._wall_offset_s + self._phase_started_at
 
-    def end_position(self, ago_s: float = 0.0, max_duration_s: float = float("inf")) -> None:
+    def end(self, ago_s: float = 0.0, max_duration_s: float = float("inf")) -> None:
         """End the current phase without starting another.
 
         Args:

@@ -70,7 +70,7 @@ class SecurityMetrics(MetricGroup):
     """The node's TLS certificate."""
 
     certificate_expiry: float = gauge(
-        "paxos_certificate_end_timestamp_seconds",
+        "paxos_certificate_expiry_timestamp_seconds",
         "Unix time at which the node's certificate expires, or 0 if TLS is disabled.",
     )
 
@@ -90,7 +90,7 @@ class LeadershipMetrics(MetricGroup):
         "paxos_suspicions_total", "Total times the failure detector suspected the peer.", peer=PEERS
     )
     suspicions_cleared: dict[str, int] = counter(
-        "paxos_restorations_total", "Total times a suspected peer became responsive again.", peer=PEERS
+        "paxos_suspicions_cleared_total", "Total times a suspected peer became responsive again.", peer=PEERS
     )
     phase1_attempts: dict[str, int] = counter(
         "paxos_phase1_attempts_total",
@@ -134,7 +134,7 @@ class LogMetrics(MetricGroup):
         "paxos_apply_duration_seconds", "Time to apply one run of commands.", COMMIT_BOUNDS, app=APP
     )
     proposals_pending: int = gauge(
-        "paxos_proposals_open",
+        "paxos_proposals_pending",
         "Commands that are queued or proposed but not yet decided. The node stops reading requests at 50,000.",
     )
     sessions: int = gauge("paxos_sessions", "Client sessions in the replicated state.")
@@ -146,7 +146,7 @@ class LogMetrics(MetricGroup):
         "paxos_application_failures_total",
         "Total exceptions raised by the application, by activity. An exception during apply rejects the "
         "operation on all replicas and logs it.",
-        kind=("apply", "propose", "read", "feed", "log", "answer", "metrics"),
+        kind=("apply", "propose", "read", "subscription", "log", "reply", "metrics"),
     )
 
 
@@ -168,7 +168,7 @@ class ClientMetrics(MetricGroup):
         op=OPS,
     )
     client_redirects: dict[str, int] = counter(
-        "Total client redirects to the leader.", "Clients sent to the leader.", when=("connect", "request")
+        "paxos_client_redirects_total", "Total client redirects to the leader.", when=("connect", "request")
     )
     client_connections: int = gauge("paxos_client_connections", "Number of open client connections.")
     connections_rejected: dict[tuple[str, str], int] = counter(
@@ -182,8 +182,8 @@ class ClientMetrics(MetricGroup):
 class SubscriptionMetrics(MetricGroup):
     """Client subscriptions to topics such as chat rooms and auctions."""
 
-    subscriptions: int = gauge("paxos_feed_followers", "Active subscriptions on this node, one per client and topic.")
-    subscription_events: int = counter("paxos_feed_events_total", "Total events sent to subscribers.")
+    subscriptions: int = gauge("paxos_subscriptions", "Active subscriptions on this node, one per client and topic.")
+    subscription_events: int = counter("paxos_subscription_events_total", "Total events sent to subscribers.")
 
 
 class PeerMetrics(MetricGroup):

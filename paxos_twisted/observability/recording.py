@@ -67,13 +67,15 @@ class RecordedState(msgspec.Struct, array_like=True):
     applied: int
 
 
-class RecordedEvent(msgspec.Struct):
-    """An entry in the event list. The player highlights the kinds "fault" and "return" (recovery from a fault)."""
+class RecordedEvent(msgspec.Struct, omit_defaults=True):
+    """An entry in the event list. The player highlights the kinds "fault" and "recovery"."""
 
     t: int
     node: int
     kind: str
     text: str
+    status: str = ""
+    """For a live fault or recovery, the node's new status: "down", "unresponsive", "reachable" or "started"."""
 
 
 class RecordedCall(msgspec.Struct):

@@ -15,7 +15,7 @@ class RecordingSegment(msgspec.Struct, frozen=True):
 
     node: int
     start: int
-    end_position: int
+    end: int
     kinds: list[MessageKind]
     messages: list[tuple[int | str | tuple[NodeId, ...], ...]]
     """Rows of (time, receivers or sender, index into `kinds`), followed by that kind's fields."""

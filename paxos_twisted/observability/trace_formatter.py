@@ -8,7 +8,7 @@ import msgspec
 
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.types import NO_NODE, NodeId, Slot
-from paxos_twisted.consensus.multipaxos.messages import Prepare, Promise
+from paxos_twisted.consensus.multipaxos.messages import Prepare, PreVote, PreVoteReply, Promise
 from paxos_twisted.consensus.primary_backup.messages import ViewLogMessage
 from paxos_twisted.observability.event_log import NodeEvent
 from paxos_twisted.observability.trace_templates import (
@@ -18,7 +18,7 @@ from paxos_twisted.observability.trace_templates import (
     describe_message,
     format_slots,
 )
-from paxos_twisted.observability.trace_types import DECIDED, TraceLine
+from paxos_twisted.observability.trace_types import DECIDED, TraceLine, Transition
 from paxos_twisted.protocol.command import Command, OpBatch, wrap_in_array
 from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
@@ -71,6 +71,10 @@ class TraceFormatter:
             slot=0 if is_promise else getattr(message, "slot", -1),
             count=count,
             is_open_ended=is_promise or type(message) is Prepare,
+            rnd=-1
+            if isinstance(message, PreVote | PreVoteReply)
+            else getattr(message, "rnd", getattr(message, "crnd", -1)),
+            vote_rounds=tuple(sorted({vote.vrnd for vote in message.votes})) if is_promise else (),
             clients=_abbreviate_clients(commands),
         )
 
@@ -86,7 +90,18 @@ class TraceFormatter:
             return
         if event.event == "suspected" and event.cause == "link":
             return  # The refused connection has its own line.
-        self._emit_line(event.event, describe_event(event, self._node))
+        transition = None
+        if event.event == "leader" and event.peer == self._node:
+            transition = Transition.ELECTED
+        elif event.event == "fenced":
+            transition = Transition.FENCED
+        self._emit_line(
+            event.event,
+            describe_event(event, self._node),
+            rnd=-1 if event.rnd is None else event.rnd,
+            peer=-1 if event.peer is None else event.peer,
+            transition=transition,
+        )
 
     def _emit_line(self, kind: str, text: str, **fields: Any) -> None:
         self._emit(TraceLine(self._now_ns(), self._node, kind, escape_control_chars(text), **fields))
@@ -133,7 +148,7 @@ def _format_fields(op: msgspec.Struct) -> Iterable[str]:
 _get_fields: Final = cache(msgspec.structs.fields)
 """Cached because `msgspec.structs.fields` evaluates annotations on every call."""
 
-_INTERNAL_FIELDS: Final = frozenset({"kind", "id", "at"})
+_INTERNAL_FIELDS: Final = frozenset({"kind", "id", "timestamp_ms"})
 
 
 def _abbreviate_clients(commands: Sequence[AnyCommand]) -> tuple[str, ...]:

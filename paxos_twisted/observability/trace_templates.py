@@ -173,9 +173,9 @@ EVENT_TEMPLATES: Final = {
     "view_asked": "requests view {rnd} as primary",
     "view": "enters view {rnd} with node {peer} as primary",
     "joined": "joins the cluster, confirmed by all peers",
-    "sealed": "enters the next epoch after a reconfiguration",
+    "reconfigured": "enters the next epoch after a reconfiguration",
     "refused": "rejects node {peer}, which has lost durable state",
-    "forgotten": "is fenced because it has lost durable state",
+    "fenced": "is fenced because it has lost durable state",
     "diverged": "detects a STATE MISMATCH with node {peer}",
 }
 """Templates by event name, as used in /events. `describe_event` handles "leader" separately."""

@@ -1,5 +1,6 @@
 """The wire format of message traces."""
 
+from enum import StrEnum
 from typing import Final
 
 import msgspec
@@ -9,6 +10,24 @@ FAULT: Final = "fault"
 CHANGE: Final = "change"
 READ: Final = "read"
 """Simulator-only line kinds: `FAULT` for processes and links, `CHANGE` for disks, clocks and users, and `READ`."""
+
+
+class Transition(StrEnum):
+    """A state change that tools can recognize in a trace without parsing its text."""
+
+    ELECTED = "elected"
+    FENCED = "fenced"
+    STARTED = "started"
+    PAUSED = "paused"
+    RESUMED = "resumed"
+    REMOVED = "removed"
+    NEW_EPOCH = "new-epoch"
+    LINK_CUT = "link-cut"
+    LINK_HEALED = "link-healed"
+    CLOCK_CORRECTED = "clock-corrected"
+    VERSION_CHANGED = "version-changed"
+    USER_CHANGE = "user-change"
+    MEMBERSHIP_CHANGE = "membership-change"
 
 
 class TraceLine(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -33,6 +52,13 @@ class TraceLine(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether the line covers all slots from `slot` onward, as phase 1 messages do."""
     clients: tuple[str, ...] = ()
     """Abbreviated IDs of the clients whose commands are involved."""
+    rnd: int = -1
+    """The round of the message or event, or -1."""
+    vote_rounds: tuple[int, ...] = ()
+    """The distinct rounds of the votes that a Promise reports."""
+    peer: int = -1
+    """The other node that an event refers to, or -1."""
+    transition: Transition | None = None
 
     @property
     def time_ms(self) -> int:

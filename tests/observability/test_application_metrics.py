@@ -35,7 +35,7 @@ def test_chat_exports_room_and_message_counts() -> None:
 def test_auction_exports_auction_and_bid_metrics() -> None:
     house = AuctionHouse()
     assert scrape(house) == {
-        "auction_live": 0, "auction_known": 0, "auction_highest_bid": 0, "auction_end_timestamp_seconds": 0,
+        "auction_open_auctions": 0, "auction_auctions": 0, "auction_highest_bid": 0, "auction_end_timestamp_seconds": 0,
         'auction_bids_total{outcome="success"}': 0, 'auction_bids_total{outcome="fail"}': 0,
         'auction_bids_total{outcome="exception"}': 0,
     }  # fmt: skip
@@ -45,7 +45,7 @@ def test_auction_exports_auction_and_bid_metrics() -> None:
         house.apply(Bid("lamp", "ann", amount, 1_000_100), 1)
     house.apply(Close("vase", 0, 1_000_200), 1)
     samples = scrape(house)
-    assert (samples["auction_live"], samples["auction_known"], samples["auction_highest_bid"]) == (2, 3, 20)
+    assert (samples["auction_open_auctions"], samples["auction_auctions"], samples["auction_highest_bid"]) == (2, 3, 20)
     assert samples["auction_end_timestamp_seconds"] == 1009.0
     assert samples['auction_bids_total{outcome="success"}'] == 2
     assert samples['auction_bids_total{outcome="fail"}'] == 1

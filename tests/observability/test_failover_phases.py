@@ -175,7 +175,7 @@ def test_events_have_nanosecond_timestamps(node: ObservedNode) -> None:
     node.win_election(101)
     node.advance_to(162.5)
     node.commit(0.001)
-    node.events.on_event(SteppedDown(RND, "asked"))
+    node.events.on_event(SteppedDown(RND, "requested"))
     entries = node.events.event_log.as_json()
     assert [entry["event"] for entry in entries] == [
         "leader", "link_lost", "leader", "campaign", "phase1", "promised", "leader", "filled", "first_commit",
@@ -183,7 +183,7 @@ def test_events_have_nanosecond_timestamps(node: ObservedNode) -> None:
     ]  # fmt: skip
     assert entries[1] == {"time_ns": UNIX_S * 10**9 + 100_123_456, "event": "link_lost", "peer": 2}
     assert entries[2]["peer"] == NO_NODE
-    assert entries[-1]["cause"] == "asked"
+    assert entries[-1]["cause"] == "requested"
 
 
 def test_oldest_events_are_evicted(node: ObservedNode) -> None:
@@ -203,7 +203,7 @@ class BrokenBank(Bank):
 
 def test_application_error_during_read_is_rejected_and_counted(node: ObservedNode) -> None:
     state = ReplicatedState(BrokenBank(), 10**6)
-    assert state.scan(BankOp(BALANCE, 1), 1, int) == FAILED
+    assert state.read(BankOp(BALANCE, 1), 1, int) == FAILED
     for failure in state.failures:
         node.events.on_event(failure)
     assert node.metrics.application_failures["read"] == 1

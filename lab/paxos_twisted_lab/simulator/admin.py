@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from paxos_twisted.common.types import NodeId
+from paxos_twisted.observability.trace_types import Transition
 from paxos_twisted.protocol.command import MemberInfo, UserChange
 from paxos_twisted_lab.simulator.applications import NEXT_FORMAT
 from paxos_twisted_lab.simulator.trace_filter import format_nodes
@@ -49,7 +50,7 @@ class Operator:
                     host.engine is not None and host.engine.accepts_proposals and format_version <= host.version
                 )
                 if is_available and can_propose:
-                    cluster.trace_change(host.node, f"is asked to {description}")
+                    cluster.trace_change(host.node, f"is asked to {description}", Transition.MEMBERSHIP_CHANGE)
                     host.run_admin_request(lambda driver: driver.propose_reconfiguration(member_infos, format_version))
                     break
             cluster.scheduler.after(200, submit)
@@ -62,15 +63,17 @@ class Operator:
         """Restart a node with a release whose newest supported format is `version`."""
         cluster = self._cluster
         cluster.kill(node)
-        cluster.trace_change(node, "is upgraded" if version == NEXT_FORMAT else "is downgraded")
+        cluster.trace_change(
+            node, "is upgraded" if version == NEXT_FORMAT else "is downgraded", Transition.VERSION_CHANGED
+        )
         cluster.nodes[node].version = version
         cluster.restart(node)
 
-    def change_users(self, kind: Any, name: str, permissions: tuple[str, ...] = (), bytes_max: int = 0) -> None:
+    def change_users(self, kind: Any, name: str, permissions: tuple[str, ...] = (), quota_bytes: int = 0) -> None:
         """Propose a user change, and retry until a node reports its result."""
         cluster = self._cluster
         now_ms = cluster.scheduler.now_ms
-        change = UserChange(f"{now_ms}-{name}", now_ms, kind, name, permissions, quota_bytes=bytes_max)
+        change = UserChange(f"{now_ms}-{name}", now_ms, kind, name, permissions, quota_bytes=quota_bytes)
         cluster.invariants.on_request(msgspec.msgpack.encode(change))
         results: list[str] = []
         description = (
@@ -85,7 +88,7 @@ class Operator:
             for host in cluster.nodes.values():
                 engine = host.engine
                 if host.driver is not None and engine is not None and engine.accepts_proposals:
-                    cluster.trace_change(host.node, f"is asked to {description}")
+                    cluster.trace_change(host.node, f"is asked to {description}", Transition.USER_CHANGE)
                     host.run_admin_request(lambda driver: driver.change_users(change, results.append))
                     break
             cluster.scheduler.after(200, submit)

@@ -144,8 +144,8 @@ class SimulatedBackend:
             LEADER_TRANSFER: self._transfer_leadership,
         }[fault.kind]
         for index, node in enumerate(fault.nodes):
-            if index == 1 and fault.options.get("apart_s"):
-                await deferLater(self.clock, fault.options["apart_s"])  # type: ignore[arg-type]
+            if index == 1 and fault.options.get("stagger_s"):
+                await deferLater(self.clock, fault.options["stagger_s"])  # type: ignore[arg-type]
             inject(node)
         injected = InjectedFault(fault, started_ns, self.now_ns())
         if fault.kind == STOP:
@@ -164,7 +164,7 @@ class SimulatedBackend:
         await self.start_nodes(*injected.fault.nodes)
 
     async def back_up_and_restore(self) -> None:
-        """Do nothing, because simulated nodes need no cleanup."""
+        """Return None, because the simulator does not support backups."""
 
     def describe_environment(self) -> Mapping[str, str]:
         shared = self.config.shared
@@ -218,7 +218,7 @@ class SimulatedBackend:
         return driver is not None and not driver.not_ready_reason
 
     def _transfer_leadership(self, node: NodeId) -> None:
-        self.cluster.nodes[node].run_admin_request(lambda driver: driver.engine.resign("asked"))
+        self.cluster.nodes[node].run_admin_request(lambda driver: driver.engine.resign("requested"))
 
     def _get_status(self, host: SimNode) -> NodeStatus | NodeError:
         driver, state, events = host.driver, host.state, host.events

@@ -22,7 +22,7 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import Engine
 from paxos_twisted.consensus.records import EpochTransitionRecord, Record
 from paxos_twisted.consensus.registry import ENGINES
-from paxos_twisted.observability.trace_types import CHANGE
+from paxos_twisted.observability.trace_types import CHANGE, Transition
 from paxos_twisted.server.peers.faults import FaultLayer, FaultRule
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted_lab.simulator import final_checks
@@ -190,13 +190,13 @@ class SimCluster:
                     return last_checked_ms - start
             if not step(end):
                 raise InvariantError(
-                    f"LIV: timed out after {timeout_ms} ms waiting until {description}. {describe(self)}"
+                    f"liveness: timed out after {timeout_ms} ms waiting until {description}. {describe(self)}"
                 )
             self._check_event_limit()
 
     def _check_event_limit(self) -> None:
         if self.scheduler.events >= EVENTS_MAX:
-            raise InvariantError(f"LIV: more than {EVENTS_MAX} events. {describe(self)}")
+            raise InvariantError(f"liveness: more than {EVENTS_MAX} events. {describe(self)}")
 
     # Inspection
 
@@ -268,16 +268,16 @@ class SimCluster:
 
     # Fault injection
 
-    def _trace_fault(self, node: NodeId, description: str) -> None:
+    def _trace_fault(self, node: NodeId, description: str, transition: Transition | None = None) -> None:
         """Record a process fault in both the raw trace and the message trace."""
         self.log(lambda: f"node {node} {description}")
         if self.message_trace is not None:
-            self.message_trace.on_fault(node, description)
+            self.message_trace.on_fault(node, description, transition)
 
-    def trace_change(self, node: NodeId, description: str) -> None:
+    def trace_change(self, node: NodeId, description: str, transition: Transition | None = None) -> None:
         """Record a change to a node's disk, clock, users or messages in the message trace."""
         if self.message_trace is not None:
-            self.message_trace.on_fault(node, description, CHANGE)
+            self.message_trace.on_fault(node, description, transition, kind=CHANGE)
 
     def kill(self, node: NodeId) -> None:
         """Terminate the node's process immediately, as SIGKILL does."""
@@ -310,57 +310,57 @@ class SimCluster:
             self._trace_fault(node, "loses power")
             host.is_powered = False
             host.disk.cut_power()
-            host.end_position()
+            host.terminate()
 
     def restart(self, node: NodeId) -> bool:
         """Start the node if it is down, and return whether it is running."""
         host = self.nodes[node]
         if not host.is_running and not host.start() and node not in self.allowed_stops:
-            raise InvariantError(f"STOP: node {node} fails to start: {host.start_error}")
+            raise InvariantError(f"unexpected-stop: node {node} fails to start: {host.start_error}")
         return host.is_running
 
     def on_self_stop(self, node: NodeId, reason: str) -> None:
         """Handle a node that stops itself, which is a violation unless an injected fault explains it."""
-        self._trace_fault(node, f"stops: {reason}")
+        self._trace_fault(node, f"stops: {reason}", None if node in self.members else Transition.REMOVED)
         self.stops.append((node, reason))
         host = self.nodes[node]
         host.kill()
         if node not in self.allowed_stops and not host.disk.has_failed:
-            raise InvariantError(f"STOP: node {node} stops: {reason}")
+            raise InvariantError(f"unexpected-stop: node {node} stops: {reason}")
 
     def on_rejected(self, node: NodeId, reason: str) -> None:
         """Handle the rejection of a node's data directory, which is a violation unless a fault explains it."""
         self.log(lambda: f"node {node} is rejected: {reason}")
         self.nodes[node].rejections += 1
         if node not in self.allowed_stops:
-            raise InvariantError(f"STOP: node {node} is rejected: {reason}")
+            raise InvariantError(f"unexpected-stop: node {node} is rejected: {reason}")
 
     def pause(self, node: NodeId) -> None:
         """Pause the node's process, as SIGSTOP does."""
         host = self.nodes[node]
         if host.is_running:
-            self._trace_fault(node, "is paused")
+            self._trace_fault(node, "is paused", Transition.PAUSED)
             host.is_paused = True
 
     def resume(self, node: NodeId) -> None:
         """Resume a paused process, as SIGCONT does."""
         host = self.nodes[node]
         if host.is_running and host.is_paused:
-            self._trace_fault(node, "resumes")
+            self._trace_fault(node, "resumes", Transition.RESUMED)
             host.resume()
 
     def cut(self, src: NodeId, dst: NodeId, mode: str = "drop") -> None:
         """Cut the link from `src` to `dst`. See `Link.cut` for the modes."""
         self.log(lambda: f"{src}->{dst} cut ({mode})")
         if self.message_trace is not None:
-            self.message_trace.on_fault(src, f"can no longer reach node {dst}")
+            self.message_trace.on_fault(src, f"can no longer reach node {dst}", Transition.LINK_CUT, peer=dst)
         self.network.cut(src, dst, mode)
 
     def heal(self, src: NodeId, dst: NodeId) -> None:
         """Heal the link from `src` to `dst`."""
         self.log(lambda: f"{src}->{dst} healed")
         if self.message_trace is not None:
-            self.message_trace.on_fault(src, f"can reach node {dst} again")
+            self.message_trace.on_fault(src, f"can reach node {dst} again", Transition.LINK_HEALED, peer=dst)
         self.network.heal(src, dst)
 
     def cut_both(self, a: NodeId, b: NodeId, mode: str = "drop") -> None:

@@ -49,7 +49,7 @@ class SimEpochManager:
         # The write number of the epoch transition record, and the action to run once it is durable.
         self._pending_transition: tuple[int, Action] | None = None
 
-    def end_position(self) -> None:
+    def reset(self) -> None:
         """Discard the in-memory state when the process exits."""
         self.learner = self._pending_transition = None
 
@@ -69,7 +69,7 @@ class SimEpochManager:
             return
         last_slot = state.applied
         state.finish_epoch(reconfiguration)
-        ended_epochs = driver.tail.end_position(last_slot, state.applied)
+        ended_epochs = driver.tail.close_epoch(last_slot, state.applied)
         initial_state = make_initial_state(state)
         host.invariants.on_snapshot_exported(host.node, state.applied, initial_state.snapshot.digest)
         metadata = self._build_metadata(driver, reconfiguration.epoch + 1, reconfiguration.members)

@@ -69,7 +69,10 @@ def check(cluster: "SimCluster") -> None:
         assert state is not None
         for expected, actual in zip(_list_tables(first), _list_tables(state), strict=True):
             if _encode_table(expected) != _encode_table(actual):
-                raise InvariantError(f"EQ: two replicas differ in the table {expected.name} after slot {state.applied}")
+                raise InvariantError(
+                    f"state-equality: two replicas differ in the table {expected.name} after slot {state.applied}",
+                    slots=[state.applied],
+                )
     cluster.model.check_state(first.application)
     check_order(cluster.history, cluster.model, cluster.slowest_rate)
 

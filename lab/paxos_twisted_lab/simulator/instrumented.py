@@ -37,7 +37,9 @@ class InstrumentedState(ReplicatedState):
         results = super().apply(slot, commands)
         total = self.commands_applied + self.duplicates + self.noops + self.slots_from_snapshot
         if total != self.applied + 1:
-            raise InvariantError(f"ADU: node {self._node} has counted {total} commands in {self.applied + 1} slots")
+            raise InvariantError(
+                f"apply-order: node {self._node} has counted {total} commands in {self.applied + 1} slots"
+            )
         self._invariants.on_applied(self._node, slot, commands[: len(results)], results)
         return results
 
@@ -72,7 +74,7 @@ class InstrumentedProposerTime(ProposerTime):
     def stamp(self, command: Command[Any]) -> Proposal:
         error_ms = self.cluster_clock() - self._true_ms()
         if abs(error_ms) > TIMESTAMP_ERROR_MS_MAX:
-            raise InvariantError(f"TIME: the timestamp of {command!r} is off by {error_ms} ms")
+            raise InvariantError(f"timestamp-accuracy: the timestamp of {command!r} is off by {error_ms} ms")
         return super().stamp(command)
 
     def poll_due(self, now_ms: int, applied: Slot) -> list[Proposal]:

@@ -6,11 +6,11 @@ that its disk reports as durable, and the commands that it applies with their re
 
 | Invariant | Violated when |
 |--|--|
-| ADU | a replica skips, repeats or reorders slots |
-| VAL | a command other than a no-op is applied although no client sent it |
-| XO, EQ | a replica differs from `paxos_twisted_lab.simulator.model` |
-| SES | a node replies to a request that it has not applied, or with the wrong result |
-| DUR | an acknowledged request is missing from the final state |
+| apply-order | a replica skips, repeats or reorders slots |
+| validity | a command other than a no-op is applied although no client sent it |
+| exactly-once, state-equality | a replica differs from `paxos_twisted_lab.simulator.model` |
+| reply-integrity | a node replies to a request that it has not applied, or with the wrong result |
+| durability | an acknowledged request is missing from the final state |
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -36,8 +36,52 @@ AnyCommand = Command[Any] | OpBatch[Any] | None
 _REQUEST_BATCH_TAG: Final = RequestBatch.__struct_config__.tag
 
 
+class Violation(msgspec.Struct, frozen=True):
+    """The structured description of a failed run."""
+
+    invariant: str
+    """The name of the violated invariant, or "crash" for an unexpected exception."""
+    summary: str
+    """A human-readable sentence, without debugging details."""
+    slots: tuple[str, ...] = ()
+    """The slots involved, such as "7", or the EPaxos instances, such as "0.4"."""
+    rounds: tuple[int, ...] = ()
+    request: str = ""
+    """The request involved, as "client/seq", or as "@" and the arrival time in milliseconds for a stale read."""
+
+    @classmethod
+    def from_exception(cls, error: Exception) -> "Violation":
+        """Describe any exception that ended a run."""
+        if isinstance(error, InvariantError):
+            return error.violation
+        return cls(
+            "crash", f"A node stops on an internal error: {str(error).removesuffix('.') or type(error).__name__}."
+        )
+
+
 class InvariantError(AssertionError):
-    """An invariant was violated. The message starts with the invariant's name."""
+    """An invariant was violated.
+
+    Args:
+        message: Text of the form "invariant: summary [debugging details]". The details are optional.
+        slots: The slots, or (replica, slot) instances, that a counterexample should show.
+        rounds: The rounds involved. For a conflict, the round of the chosen value comes first.
+        request: The request involved. See `Violation.request`.
+    """
+
+    def __init__(
+        self, message: str, slots: Iterable[int | tuple[int, int]] = (), rounds: Iterable[int] = (), request: str = ""
+    ) -> None:
+        super().__init__(message)
+        invariant, _, description = message.partition(": ")
+        summary = (description or message).partition(" [")[0].strip(" .")
+        labels = []
+        for slot in slots:
+            labels.append(f"{slot[0]}.{slot[1]}" if isinstance(slot, tuple) else str(slot))
+            summary = summary.replace(str(slot), labels[-1])
+        self.violation = Violation(
+            invariant, f"{summary[:1].upper()}{summary[1:]}.", tuple(labels), tuple(rounds), request
+        )
 
 
 class NodeView:
@@ -70,10 +114,12 @@ class Invariants:
         self.is_lenient = False
         """Whether to tolerate breaches of protocol rules, so that the run continues to their visible consequences."""
 
-    def report_rule_breach(self, text: str) -> None:
+    def report_rule_breach(
+        self, message: str, slots: Iterable[int | tuple[int, int]] = (), rounds: Iterable[int] = ()
+    ) -> None:
         """Raise for a breach of a protocol rule that has had no visible effect yet, unless the checker is lenient."""
         if not self.is_lenient:
-            raise InvariantError(text)
+            raise InvariantError(message, slots, rounds)
 
     def inherit_from(self, previous: "Invariants") -> None:
         """Carry the observed client requests over from the checker of the previous epoch."""
@@ -138,7 +184,7 @@ class Invariants:
         if raw in self.requests or raw.startswith(RECONFIGURATION_PREFIX):
             return
         if self.strip_timestamp is None or self.strip_timestamp(raw) not in self.requests:
-            raise InvariantError(f"VAL: {location}: no client has sent {raw!r}")
+            raise InvariantError(f"validity: {location}: no client has sent {raw!r}")
 
     def on_reply(self, node: NodeId, reply: Reply) -> None:
         """Check that a reply carries the result of its request, and that `node` has applied that request."""
@@ -148,17 +194,19 @@ class Invariants:
         effect = self.model.find_effect(reply.client, reply.seq, actual)
         if effect is None:
             raise InvariantError(
-                f"SES: node {node} replies to a request that is not applied [{reply.client}/{reply.seq}]"
+                f"reply-integrity: node {node} replies to a request that is not applied [{reply.client}/{reply.seq}]"
             )
         slot, result = effect
         if result != actual:
             raise InvariantError(
-                f"SES: node {node} replies to {reply.client}/{reply.seq} with {actual!r}, expected {result!r}"
+                f"reply-integrity: node {node} replies to {reply.client}/{reply.seq} with {actual!r}, "
+                f"expected {result!r}"
             )
         if not self.has_executed(node, reply.client, reply.seq):
             raise InvariantError(
-                f"SES: node {node} replies to {reply.client}/{reply.seq} from slot {slot}, but has "
-                f"applied only up to {self.view(node).applied}"
+                f"reply-integrity: node {node} replies to {reply.client}/{reply.seq} from slot {slot}, but has "
+                f"applied only up to {self.view(node).applied}",
+                slots=[slot],
             )
 
     def on_read(self, node: NodeId, slot: Slot, op: Any, client: int, result: Any) -> None:
@@ -166,7 +214,7 @@ class Invariants:
         try:
             self.model.check_read(slot, op, client, result)
         except ModelError as error:
-            raise InvariantError(f"{error} (node {node})") from error
+            raise InvariantError(f"{error} (node {node})", slots=error.slots) from error
 
     # Durability
 
@@ -206,7 +254,7 @@ class Invariants:
             effect = self.model.find_effect(client, seq, result)
             if effect is None or effect[1] != result:
                 raise InvariantError(
-                    f"DUR: request {client}/{seq} returned {result!r}, but its final effect is {effect!r}"
+                    f"durability: request {client}/{seq} returned {result!r}, but its final effect is {effect!r}"
                 )
 
 
@@ -251,17 +299,28 @@ class LogInvariants(Invariants):
     def on_snapshot_exported(self, node: NodeId, slot: Slot, digest: str) -> None:
         """Check that all snapshots at a slot have the same state hash."""
         if self.digests.setdefault(slot, digest) != digest:
-            raise InvariantError(f"EQ: the state hash of node {node} at slot {slot} differs from that of other nodes")
+            raise InvariantError(
+                f"state-equality: the state hash of node {node} at slot {slot} differs from that of other nodes",
+                slots=[slot],
+            )
 
     def on_installed(self, node: NodeId, slot: Slot, digest: str, is_from_peer: bool) -> None:
         """Check that an installed snapshot does not move the replica backward and has the right state hash."""
         view = self.view(node)
         if slot < view.applied:
-            raise InvariantError(f"ADU: node {node} rolls back from slot {view.applied} to a snapshot of slot {slot}")
+            raise InvariantError(
+                f"apply-order: node {node} rolls back from slot {view.applied} to a snapshot of slot {slot}",
+                slots=[view.applied, slot],
+            )
         if slot >= len(self.commands):
-            raise InvariantError(f"ADU: node {node} installs a snapshot of slot {slot}, which no node has applied")
+            raise InvariantError(
+                f"apply-order: node {node} installs a snapshot of slot {slot}, which no node has applied", slots=[slot]
+            )
         if self.digests.setdefault(slot, digest) != digest:
-            raise InvariantError(f"EQ: node {node} installs a snapshot of slot {slot} with a mismatched state hash")
+            raise InvariantError(
+                f"state-equality: node {node} installs a snapshot of slot {slot} with a mismatched state hash",
+                slots=[slot],
+            )
         view.applied = slot
         if is_from_peer:
             view.installs += 1
@@ -270,13 +329,15 @@ class LogInvariants(Invariants):
         """Check agreement, apply order, exactly-once execution and state equality."""
         view = self.view(node)
         if slot != view.applied + 1:
-            raise InvariantError(f"ADU: node {node} applies slot {slot} after {view.applied}")
+            raise InvariantError(f"apply-order: node {node} applies slot {slot} after {view.applied}", slots=[slot])
         log = self.commands
         for command, result in zip(commands, results, strict=True):
             if slot < len(log):
                 if log[slot] != command:
                     raise InvariantError(
-                        f"AGR: node {node} applies a different command than its peers in slot {slot} [{command!r}, {log[slot]!r}]"
+                        f"agreement: node {node} applies a different command than its peers in slot {slot} "
+                        f"[{command!r}, {log[slot]!r}]",
+                        slots=[slot],
                     )
             else:
                 self.check_decided(node, slot, command)
@@ -284,7 +345,7 @@ class LogInvariants(Invariants):
             try:
                 self.model.check(slot, command, result)
             except ModelError as error:
-                raise InvariantError(f"{error} (node {node})") from error
+                raise InvariantError(f"{error} (node {node})", slots=error.slots) from error
             slot += 1
         view.applied = slot - 1
 

@@ -34,7 +34,7 @@ class SimAdminClient:
         return self
 
     @contextmanager
-    def long_order(self, name: str, request: dict[str, Any]) -> Iterator[BytesIO]:
+    def post_streaming(self, name: str, request: dict[str, Any]) -> Iterator[BytesIO]:
         """Serve a request for a backup or a log segment."""
         host = self._cluster.nodes[self.node]
         driver = host.driver

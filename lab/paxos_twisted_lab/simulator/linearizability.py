@@ -44,29 +44,43 @@ def check_order(history: History[Any, Any], model: ReferenceModel, slowest_rate:
             effect = model.first_executions.get(key)
             if effect is not None and effect[0] <= acked_slot:
                 raise InvariantError(
-                    f"LIN: {request} took effect in slot {effect[0]}, below slot {acked_slot}, which was already acknowledged"
+                    f"linearizability: {request} took effect in slot {effect[0]}, below slot {acked_slot}, "
+                    "which was already acknowledged",
+                    slots=[effect[0], acked_slot],
+                    request=f"{operation.client}/{operation.seq}",
                 )
             continue
         effect = model.find_effect(operation.client, operation.seq, operation.result)
         if effect is None:
-            raise InvariantError(f"LIN: {request} was acknowledged but has no effect")
+            raise InvariantError(
+                f"linearizability: {request} was acknowledged but has no effect",
+                request=f"{operation.client}/{operation.seq}",
+            )
         if effect[1] != operation.result:
-            raise InvariantError(f"LIN: {request} returned {operation.result!r}, but its slot produced {effect[1]!r}")
+            raise InvariantError(
+                f"linearizability: {request} returned {operation.result!r}, but its slot produced {effect[1]!r}",
+                request=f"{operation.client}/{operation.seq}",
+            )
         for slot, _ in model.reads.get(key, ()):
             if slot < acked_at_invocation[key]:
                 raise InvariantError(
-                    f"LIN: a client reads the state at slot {slot}, although slot {acked_at_invocation[key]} was "
-                    f"already acknowledged [{request}]"
+                    f"linearizability: a client reads the state at slot {slot}, although slot "
+                    f"{acked_at_invocation[key]} was "
+                    f"already acknowledged [{request}]",
+                    slots=[slot, acked_at_invocation[key]],
+                    request=f"{operation.client}/{operation.seq}",
                 )
         if effect[0] > acked_slot:
             acked_slot = effect[0]
-            assert operation.end_position is not None
-            ack_times.append((operation.end_position, acked_slot))
+            assert operation.end is not None
+            ack_times.append((operation.end, acked_slot))
     _check_stale_reads(ack_times, model, slowest_rate)
     for operation in history.operations:
         if operation.outcome == "fail" and (key := (operation.client, operation.seq)) in model.first_executions:
             raise InvariantError(
-                f"LIN: a request was rejected but took effect in slot {model.first_executions[key][0]} [{key}]"
+                "linearizability: a request was rejected but took effect in slot "
+                f"{model.first_executions[key][0]} [{key}]",
+                slots=[model.first_executions[key][0]],
             )
 
 
@@ -77,8 +91,11 @@ def _check_stale_reads(ack_times: list[tuple[int, Slot]], model: ReferenceModel,
         index = bisect_left(ack_times, (since_ns, NO_SLOT))
         if index and ack_times[index - 1][1] > slot:
             raise InvariantError(
-                f"LIN: a read at {time_ms} ms with a maximum staleness of {max_staleness_ms} ms saw slot {slot}, "
-                f"although slot {ack_times[index - 1][1]} was acknowledged before that bound"
+                f"linearizability: a read at {time_ms} ms with a maximum staleness of {max_staleness_ms} "
+                f"ms saw slot {slot}, "
+                f"although slot {ack_times[index - 1][1]} was acknowledged before that bound",
+                slots=[slot, ack_times[index - 1][1]],
+                request=f"@{time_ms}",
             )
 
 
@@ -99,12 +116,12 @@ def expand_batches(history: History[Any, Any], batch_type: type[PackedOps] | Non
             for seq, op in enumerate(operation.op if is_batch else (operation.op,), first_seq):
                 expanded.invoke(operation.process, operation.client, seq, op, operation.call)
         else:
-            assert operation.end_position is not None
+            assert operation.end is not None
             results = (operation.result,)
             if is_batch:
                 results = batch_type.from_ops(operation.op).expand_results(decode(cast(bytes, operation.result)))
             for seq, result in enumerate(results, first_seq):
-                expanded.ok(operation.process, operation.client, seq, result, operation.end_position)
+                expanded.ok(operation.process, operation.client, seq, result, operation.end)
     return expanded
 
 
@@ -120,4 +137,4 @@ def search_order(history: History[Any, Any], model: CheckModel[Any, Any], max_st
     """
     verdict = check_linearizable(model, history, max_steps)
     if verdict.outcome is Outcome.VIOLATION:
-        raise InvariantError(f"LIN: no order of the requests explains the replies: {verdict.violation!r}")
+        raise InvariantError(f"linearizability: no order of the requests explains the replies: {verdict.violation!r}")

@@ -49,7 +49,7 @@ CORE_RULES = (
     "any-vrnd",
     "accept-below-promise",
     "learner-minority",
-    "restart-forgets-votes",
+    "restart-loses-votes",
 )
 """The mutants of the core Multi-Paxos rules. Each has a short counterexample that is suitable for teaching."""
 
@@ -102,7 +102,7 @@ def cli(context: click.Context, roles_file: Path | None) -> None:
       paxossim swarm --seeds 10           run ten randomized simulations
       paxossim replay 7 --trace           print the message trace of one run
       paxossim mutants any-vrnd           disable a rule and show a counterexample
-    """
+    """  # noqa: D301 - Click needs a literal backspace character.
     if roles_file is None:
         if context.invoked_subcommand is None:
             raise click.exceptions.NoArgsIsHelpError(context)
@@ -204,8 +204,8 @@ def replay(
         f"seed {seed}: {run.nodes} nodes, {run.slots} slots, {run.faults} faults, {run.leader_changes} leader changes, "
         f"{run.events} events, {run.virtual_ms} ms of virtual time, trace {trace.lines} lines, sha256 {trace.digest()}"
     )
-    if run.error:
-        click.echo(run.traceback if run.error.startswith("CRASH") else "", err=True)
+    if run.violation:
+        click.echo(run.traceback if run.violation.invariant == "crash" else "", err=True)
         click.echo(run.error)
         sys.exit(EXIT_VIOLATION)
     click.echo("all invariants held")
@@ -234,7 +234,7 @@ def scenario(name: str | None, seeds: int, first_seed: int, show_trace: bool) ->
                 failed += 1
                 click.echo("\n".join(outcome.tail))
                 click.echo(f"{selected.number:>3} {selected.name}: seed {seed} FAILED: {outcome.error}")
-        click.echo(f"{selected.number:>3} {selected.name:26} {selected.properties}")
+        click.echo(f"{selected.number:>3} {selected.name:38} {selected.properties}")
     verdict = f"Failed runs: {failed}" if failed else "All runs passed"
     click.echo(f"{verdict}. To record a run: paxossim record --scenario {name or 'NAME'}", err=True)
     sys.exit(EXIT_VIOLATION if failed else 0)
@@ -286,7 +286,7 @@ def mutants(names: tuple[str, ...], engine: str | None, is_all: bool, record_pat
         if (engine is not None and mutant.engine != engine) or (names and mutant.name not in names):
             continue
         if not (names or is_all):
-            click.echo(f"{mutant.name:34} {mutant.rule}")
+            click.echo(f"{mutant.name:38} {mutant.rule}")
             continue
         if names:
             click.echo(f"Rule: {mutant.rule}\nSearching for a short counterexample...", err=True)
@@ -296,11 +296,11 @@ def mutants(names: tuple[str, ...], engine: str | None, is_all: bool, record_pat
         detection = find_failing_run(mutant)
         if detection is None:
             missed += 1
-            click.echo(f"{mutant.name:34} NOT CAUGHT in {mutant.seeds_max} seeds")
+            click.echo(f"{mutant.name:38} NOT CAUGHT in {mutant.seeds_max} seeds")
         elif record_path is not None:
             raise click.ClickException("no cluster run exposes this mutant, so there is nothing to record")
         else:
-            click.echo(f"{mutant.name:34} {detection[0]:>4} seeds   {detection[1].error[:100]}")
+            click.echo(f"{mutant.name:38} {detection[0]:>4} seeds   {detection[1].error[:100]}")
     if not (names or is_all):
         click.echo("\nTo see why a rule is needed, run for example: paxossim mutants any-vrnd", err=True)
     elif len(names) == 1 and record_path is None and not missed:
@@ -351,7 +351,7 @@ def gallery(file: Path, engine: str | None, jobs: int) -> None:
     for entry in build_entries(names, jobs):
         entries.append(entry)
         summary = f"{entry.sentences} sentences" if entry.recording else "no cluster run exposes this mutant"
-        click.echo(f"{entry.name:34} {summary}")
+        click.echo(f"{entry.name:38} {summary}")
     file.write_text(render_gallery(entries), encoding="utf-8")
     click.echo(f"Wrote {file}. Open it in a browser.")
 
@@ -367,7 +367,7 @@ def _print_counterexample(counterexample: Counterexample, record_path: Path | No
     """Print a counterexample, and write its HTML replay if `record_path` is set."""
     if record_path is None:
         TracePrinter(counterexample.recorder.get_recording().nodes).show(counterexample.lines)
-        click.echo(f"\n✗ {counterexample.end_position}")
+        click.echo(f"\n✗ {counterexample.conclusion}")
         return
     recording = pack_counterexample(counterexample)
     *steps, conclusion = (event.text for event in recording["events"])

@@ -59,7 +59,8 @@ class MembershipTracker:
                 for command in (reconfiguration, self.reconfigurations[reconfiguration.epoch])
             )
             raise InvariantError(
-                f"AGR: epoch {reconfiguration.epoch} ends with two different reconfigurations, to nodes {actual} and {expected}"
+                f"agreement: epoch {reconfiguration.epoch} ends with two different reconfigurations, to "
+                f"nodes {actual} and {expected}"
             )
 
     def on_epoch_entered(self, node: NodeId, metadata: NodeMetadata, slot: Slot) -> None:
@@ -72,7 +73,7 @@ class MembershipTracker:
             members = self.reconfigurations[metadata.epoch - 1].members if metadata.epoch else ()
             if (node, cluster.disk(node).storage_id) not in [(member.node, member.storage_id) for member in members]:
                 raise InvariantError(
-                    f"AGR: node {node} participates in epoch {metadata.epoch}, but no reconfiguration admitted it"
+                    f"agreement: node {node} participates in epoch {metadata.epoch}, but no reconfiguration admitted it"
                 )
             self.epochs[metadata.epoch].view(node).snapshot = slot
             cluster.banned.discard(node)

@@ -7,7 +7,7 @@ from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.events import Event
 from paxos_twisted.observability.event_log import NodeEvent, to_node_event
 from paxos_twisted.observability.trace_formatter import TraceFormatter
-from paxos_twisted.observability.trace_types import FAULT, READ, TraceLine
+from paxos_twisted.observability.trace_types import FAULT, READ, TraceLine, Transition
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 if TYPE_CHECKING:
@@ -48,10 +48,12 @@ class MessageTrace:
         """Trace a link state change."""
         self._formatters[node].on_event(NodeEvent(0, f"link_{state}", peer))
 
-    def on_fault(self, node: NodeId, description: str, kind: str = FAULT) -> None:
+    def on_fault(
+        self, node: NodeId, description: str, transition: Transition | None = None, *, kind: str = FAULT, peer: int = -1
+    ) -> None:
         """Trace a fault or an operator action."""
-        self._emit(TraceLine(self._now_ns(), node, kind, description))
+        self._emit(TraceLine(self._now_ns(), node, kind, description, peer=peer, transition=transition))
 
-    def scan(self, node: NodeId, slot: Slot, *names: str) -> None:
+    def on_read(self, node: NodeId, slot: Slot, *names: str) -> None:
         """Trace a served read. `names` are the labels by which a violation can refer to it."""
         self._emit(TraceLine(self._now_ns(), node, READ, f"serves a read from its state at slot {slot}", clients=names))

@@ -21,6 +21,10 @@ from paxos_twisted.statemachine.users import ALL_PERMISSIONS, SPEAK_AS, extract_
 class ModelError(AssertionError):
     """A replica's result or state differs from the reference model."""
 
+    def __init__(self, message: str, slots: Iterable[Slot] = ()) -> None:
+        super().__init__(message)
+        self.slots = tuple(slots)
+
 
 class ReferenceModel:
     """The expected state and results for the commands, in order of first execution."""
@@ -56,13 +60,16 @@ class ReferenceModel:
         results = self.results
         if slot < len(results):
             if results[slot] != result:
-                raise ModelError(f"EQ: slot {slot} has different results on two nodes [{results[slot]!r}, {result!r}]")
+                raise ModelError(
+                    f"state-equality: slot {slot} has different results on two nodes [{results[slot]!r}, {result!r}]",
+                    slots=[slot],
+                )
             return
         assert slot == len(results)
         results.append(result)
         if not isinstance(command, Command | OpBatch):
             if result is not None:
-                raise ModelError(f"a no-op in slot {slot} had the result {result!r}")
+                raise ModelError(f"a no-op in slot {slot} had the result {result!r}", slots=[slot])
             if isinstance(command, UserChange):
                 self._change_users(command)
             return
@@ -75,7 +82,9 @@ class ReferenceModel:
             if result.reason == "forbidden" and not (is_cached and key in self._forbidden):
                 if self._is_authorized(command.client, ops) or (is_cached and previous is not None):
                     raise ModelError(
-                        f"XO: slot {slot} denies an operation to a user who has permission for it [{command!r}]"
+                        f"exactly-once: slot {slot} denies an operation to a user who has permission for "
+                        f"it [{command!r}]",
+                        slots=[slot],
                     )
                 self._forbidden.add(key)
             return
@@ -83,13 +92,16 @@ class ReferenceModel:
         if previous is not None and not is_reread:
             if result != previous[1]:
                 raise ModelError(
-                    f"XO: a request takes effect in slot {previous[0]}, and again in slot {slot} "
-                    f"[{key}: {previous[1]!r}, {result!r}]"
+                    f"exactly-once: a request takes effect in slot {previous[0]}, and again in slot {slot} "
+                    f"[{key}: {previous[1]!r}, {result!r}]",
+                    slots=[previous[0], slot],
                 )
             return
         if (is_cached and key in self._forbidden) or not self._is_authorized(command.client, ops):
             raise ModelError(
-                f"XO: slot {slot} executes an operation without the required permission [{command!r}: {result!r}]"
+                f"exactly-once: slot {slot} executes an operation without the required permission "
+                f"[{command!r}: {result!r}]",
+                slots=[slot],
             )
         execute = self._execute
         if isinstance(command, OpBatch):  # The whole batch executes in its first slot.
@@ -99,7 +111,9 @@ class ReferenceModel:
         else:
             expected = execute(command.op, command.client)
         if result != expected:
-            raise ModelError(f"XO: slot {slot} ({command!r}) returned {result!r}, expected {expected!r}")
+            raise ModelError(
+                f"exactly-once: slot {slot} ({command!r}) returned {result!r}, expected {expected!r}", slots=[slot]
+            )
         if is_reread:
             self.rereads.setdefault(key, []).append((slot, result))
         else:
@@ -112,7 +126,7 @@ class ReferenceModel:
             self._permissions.append(())
         if change.kind == "set" and user_id is not None:
             self._permissions[user_id] = (*change.permissions, SPEAK_AS + change.name)
-        elif change.kind == "remove" and user_id is not None:
+        elif change.kind == "delete" and user_id is not None:
             self._permissions[user_id] = ()
             del self._user_ids[change.name]
 
@@ -149,7 +163,9 @@ class ReferenceModel:
             expected = self._execute(op, client)
             if result != expected or not self._is_authorized(client, (op,)):
                 raise ModelError(
-                    f"XO: a read at slot {slot} is inconsistent with the log [{op!r}: {result!r}, {expected!r}]"
+                    f"exactly-once: a read at slot {slot} is inconsistent with the log [{op!r}: "
+                    f"{result!r}, {expected!r}]",
+                    slots=[slot],
                 )
 
     def check_state(self, replica: Application) -> None:
@@ -162,7 +178,8 @@ class ReferenceModel:
             expected, actual = dict(model_table.items()), dict(table.items())
             if actual != expected:
                 raise ModelError(
-                    f"EQ: {model_table.name}: {sorted(actual.items())} instead of {sorted(expected.items())}"
+                    f"state-equality: {model_table.name}: {sorted(actual.items())} instead of "
+                    f"{sorted(expected.items())}"
                 )
 
     def find_effect(self, client: int, seq: int, result: Any) -> tuple[Slot, Any] | None:

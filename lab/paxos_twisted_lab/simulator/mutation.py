@@ -91,7 +91,7 @@ def apply_mutant(mutation: Mutant) -> Iterator[None]:
 def make_mutant_plan(mutation: Mutant, seed: int) -> RunPlan:
     """Return the seed's plan, biased toward the conditions that expose the mutant."""
     plan = msgspec.structs.replace(generate_plan(seed, mutation.config), has_maintenance=False)
-    if mutation.stress == "rot":
+    if mutation.stress == "corruption":
         return msgspec.structs.replace(plan, mix=FaultMix(corruption=4.0), fault_interval_ms=120)
     if mutation.stress == "snapshots":
         limits = make_reduced_limits(log_retention_slots=0, chunk_bytes=100, truncate_rows=4)
@@ -104,9 +104,9 @@ def make_mutant_plan(mutation: Mutant, seed: int) -> RunPlan:
             FaultRule(kinds=("Promise",), duplicate=0.7, duplicate_ms=800),
         )
         return msgspec.structs.replace(
-            make_mutant_plan(msgspec.structs.replace(mutation, stress="limp"), seed), nodes=3, rules=rules
+            make_mutant_plan(msgspec.structs.replace(mutation, stress="partial broadcast"), seed), nodes=3, rules=rules
         )
-    if mutation.stress == "limp" and not ADAPTERS[mutation.engine].has_leader:
+    if mutation.stress == "partial broadcast" and not ADAPTERS[mutation.engine].has_leader:
         # Command leaders crash after a partial broadcast, while other replicas propose interfering commands.
         mix = msgspec.structs.replace(LEADER_CHURN_MIX, partial_broadcast=6.0, leader_churn=0.0, kill=1.0)
         profile = msgspec.structs.replace(
@@ -120,7 +120,7 @@ def make_mutant_plan(mutation: Mutant, seed: int) -> RunPlan:
         return msgspec.structs.replace(
             plan, nodes=5, profile=profile, mix=mix, fault_interval_ms=60, limits=REDUCED_LIMITS
         )
-    if mutation.stress == "limp":
+    if mutation.stress == "partial broadcast":
         settings = msgspec.structs.replace(plan.settings, alpha=max(8, plan.settings.alpha))
         profile = msgspec.structs.replace(plan.profile, outstanding=4, think_ms=5, requests=2 * plan.profile.requests)
         return msgspec.structs.replace(
@@ -138,7 +138,7 @@ def make_mutant_plan(mutation: Mutant, seed: int) -> RunPlan:
         return msgspec.structs.replace(
             plan, limits=limits, session_ttl_slots=10, clients=6, mix=mix, fault_interval_ms=80
         )
-    if mutation.stress == "series":
+    if mutation.stress == "batches":
         profile = msgspec.structs.replace(
             plan.profile,
             batch_share=0.8,
@@ -158,7 +158,7 @@ def make_mutant_plan(mutation: Mutant, seed: int) -> RunPlan:
         return msgspec.structs.replace(
             plan, nodes=3, clients=6, settings=settings, profile=profile, mix=mix, fault_interval_ms=60, limits=limits
         )
-    if mutation.stress == "forgetful disks":
+    if mutation.stress == "state loss":
         return msgspec.structs.replace(
             plan, mix=FaultMix(lost_disk=2.0, old_disk=4.0, power=3.0), fault_interval_ms=150
         )
@@ -167,7 +167,7 @@ def make_mutant_plan(mutation: Mutant, seed: int) -> RunPlan:
         profile = msgspec.structs.replace(plan.profile, think_ms=5, accounts=2, private_key_share=0.0)
         mix = msgspec.structs.replace(LEADER_CHURN_MIX, leader_churn=3.0, partition=6.0, messages=2.0, kill=1.0)
         return msgspec.structs.replace(plan, profile=profile, clients=6, mix=mix, fault_interval_ms=100)
-    if mutation.stress == "haste":
+    if mutation.stress == "client crashes":
         # Depose leaders, and make clients give up before the next election.
         profile = msgspec.structs.replace(plan.profile, restart_share=0.5, outstanding=4, think_ms=5, requests=200)
         mix = msgspec.structs.replace(LEADER_CHURN_MIX, leader_churn=0.0, partition=4.0, pause=4.0, messages=0.0)

@@ -172,7 +172,7 @@ class Nemesis:
     def _inject_admin_request(self) -> None:
         host = self.cluster.nodes[self._choose_node()]
         if self._rng.random() < 0.7:
-            host.run_admin_request(lambda driver: driver.engine.resign("asked"))
+            host.run_admin_request(lambda driver: driver.engine.resign("requested"))
         else:
             host.run_admin_request(lambda driver: driver.snapshots.request_snapshot())
 
@@ -475,7 +475,8 @@ class Nemesis:
             restored_state.install(backup.header.slot, list(backup), backup.digest)
             if make_initial_state(restored_state).snapshot.digest != expected_digest:
                 raise InvariantError(
-                    f"EQ: a backup of node {host.node} differs from the state at slot {backup.header.slot}"
+                    f"state-equality: a backup of node {host.node} differs from the state at slot {backup.header.slot}",
+                    slots=[backup.header.slot],
                 )
             self.backups_verified += 1
 
@@ -489,7 +490,7 @@ class Nemesis:
         cluster.disk(first).swap(cluster.disk(second))
         for node in (first, second):
             if cluster.nodes[node].start():
-                raise InvariantError(f"STOP: node {node} starts with another node's disk")
+                raise InvariantError(f"unexpected-stop: node {node} starts with another node's disk")
             cluster.nodes[node].is_powered = False
         cluster.disk(first).swap(cluster.disk(second))
         for node in (first, second):

@@ -15,6 +15,7 @@ from paxos_twisted.consensus.events import Event, NodeFenced, PeerRejected
 from paxos_twisted.consensus.node_metadata import JoinHandshake
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.observability.events import EventReporter
+from paxos_twisted.observability.trace_types import Transition
 from paxos_twisted.protocol.command import MemberInfo, Reconfiguration
 from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.replica.driver import TICK_MS, Driver
@@ -118,7 +119,9 @@ class SimNode:
         self.is_running = True
         cluster.log(lambda: f"node {self.node} starts: {len(recovered.records)} records, {recovered.findings!r}")
         if cluster.message_trace is not None:
-            cluster.message_trace.on_fault(self.node, description)
+            cluster.message_trace.on_fault(
+                self.node, description, Transition.NEW_EPOCH if is_epoch_transition else Transition.STARTED
+            )
         self.state, self.engine = state, engine
         self.state.is_serving = True
         application = self.state.application
@@ -214,14 +217,14 @@ class SimNode:
     def kill(self) -> None:
         """Crash the process while the host stays up."""
         self.disk.kill()
-        self.end_position()
+        self.terminate()
 
-    def end_position(self) -> None:
+    def terminate(self) -> None:
         """Discard the process's in-memory state and close its connections."""
         self.is_running = False
         self.is_paused = False
         self.driver = self.engine = self.state = self.port = None
-        self.epochs.end_position()
+        self.epochs.reset()
         self._deferred_actions.clear()
         self.at_end_of_turn = None
         self._is_turn_end_scheduled = False

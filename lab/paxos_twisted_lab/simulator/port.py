@@ -117,7 +117,7 @@ class InstrumentedPort(ClientPort):
         # Use the same timestamp as `ReplicatedState.read`.
         stamped_op = node.state.application.stamp(read.op, node.cluster_time())
         if cluster.recorder is not None and cluster.message_trace is not None:
-            cluster.message_trace.scan(node.node, slot, f"{read.client}/{read.seq} ", f"a read at {arrival_ms} ms")
+            cluster.message_trace.on_read(node.node, slot, f"{read.client}/{read.seq}", f"@{arrival_ms}")
         node.invariants.on_read(node.node, slot, stamped_op, read.client, result)
         if max_staleness_ms > 0:
             model.stale_reads.append((arrival_ms, max_staleness_ms, slot))

@@ -23,12 +23,12 @@ from paxos_twisted.observability.recording import (
 )
 from paxos_twisted.observability.trace_formatter import describe_commands
 from paxos_twisted.observability.trace_templates import ROUTINE_MESSAGES, UNRECORDED_MESSAGES
-from paxos_twisted.observability.trace_types import CHANGE, DECIDED, FAULT, READ, TraceLine
+from paxos_twisted.observability.trace_types import CHANGE, DECIDED, FAULT, READ, TraceLine, Transition
 from paxos_twisted.protocol.command import Command, wrap_in_array
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted_lab.simulator.adapters.multipaxos import MultiPaxosInvariants
 from paxos_twisted_lab.simulator.message_trace import MessageTrace
-from paxos_twisted_lab.simulator.trace_filter import RETURN
+from paxos_twisted_lab.simulator.trace_filter import RECOVERIES
 
 if TYPE_CHECKING:
     from paxos_twisted_lab.simulator.cluster import SimCluster
@@ -39,9 +39,9 @@ HIDDEN_KINDS: Final = (DECIDED, READ, "link_up", "link_lost", "joined")
 
 def get_event_kind(line: TraceLine) -> str:
     """Return the recording event kind for a trace line."""
-    if line.kind not in (FAULT, CHANGE) or line.text.startswith("is asked"):
+    if line.kind not in (FAULT, CHANGE) or line.transition in (Transition.USER_CHANGE, Transition.MEMBERSHIP_CHANGE):
         return line.kind
-    return "return" if RETURN.search(line.text) else "fault"
+    return "recovery" if line.transition in (*RECOVERIES, Transition.NEW_EPOCH, Transition.CLOCK_CORRECTED) else "fault"
 
 
 class TaggedPayload(bytes):
@@ -213,7 +213,7 @@ class Recorder:
         for operation in cluster.history.operations:
             client = client_indexes.setdefault(operation.client, len(client_indexes))
             execution = cluster.model.first_executions.get((operation.client, operation.seq))
-            end_ms = None if operation.end_position is None else operation.end_position // 1_000_000
+            end_ms = None if operation.end is None else operation.end // 1_000_000
             command = Command(ClientId(operation.client), Slot(-1), operation.seq, 1, operation.op)
             is_batch = isinstance(operation.op, tuple)
             description = (

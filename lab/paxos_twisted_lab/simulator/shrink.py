@@ -22,7 +22,7 @@ from paxos_twisted.observability.trace_templates import ROUTINE_MESSAGES
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster
-from paxos_twisted_lab.simulator.invariants import InvariantError
+from paxos_twisted_lab.simulator.invariants import InvariantError, Violation
 from paxos_twisted_lab.simulator.mutation import Mutant, apply_mutant
 from paxos_twisted_lab.simulator.reduced_limits import REDUCED_LIMITS, make_reduced_limits
 from paxos_twisted_lab.simulator.trace import Trace
@@ -40,14 +40,14 @@ RUN_DURATION_MS: Final = 900
 """The duration of a run in virtual time."""
 
 SLACK_MS: Final = 50
-"""How much later than the original a shrunk run may fail."""
+"""The extra virtual time within which a shrunk run must fail."""
 
 NODES: Final = 3
 
 SHORT_TIMEOUTS: Final = {"heartbeat_ms": 20, "delay_ms": 80, "delta_ms": 0, "phase1_ms": 40, "phase2_ms": 40}
 """Short timeouts, so that several elections fit into one run."""
 
-UNSUPPORTED_STRESS: Final = frozenset({"rot", "forgetful disks", "frames", "quota", "reads"})
+UNSUPPORTED_STRESS: Final = frozenset({"corruption", "state loss", "frames", "quota", "reads"})
 """Stress profiles (see `make_mutant_plan`) that the small cluster cannot reproduce."""
 
 
@@ -65,9 +65,9 @@ STRESS_OVERRIDES: Final = {
         cluster={"snapshot_interval_slots": 3},
     ),
     "sessions": StressOverrides(
-        make_reduced_limits(sessions_per_shard=1, shard_count=1), cluster={"session_ttl_slots": 3}
+        make_reduced_limits(sessions_per_shard=1, shards=1), cluster={"session_ttl_slots": 3}
     ),
-    "series": StressOverrides(profile={"batch_share": 0.8, "batch_size_max": 3}),
+    "batches": StressOverrides(profile={"batch_share": 0.8, "batch_size_max": 3}),
 }
 """The adjustments by stress profile."""
 
@@ -82,8 +82,8 @@ power loss after a message is ("power", *message key).
 class ShrinkResult(NamedTuple):
     """The result of one run of the small cluster."""
 
-    error: str
-    """The violation message, or "" if all invariants held."""
+    violation: Violation | None
+    """The violation, or None if all invariants held."""
     events: tuple[EventKey, ...]
     """The removable events that occurred."""
     end_ms: int = 0
@@ -113,9 +113,9 @@ def find_minimal_case(mutant: Mutant) -> FailingCase | None:
     for seed in range(first_seed, first_seed + RUNS_MAX):
         if visible_failures and seed > visible_failures[0].seed + EXTRA_RUNS:
             break
-        if (run := run_small_cluster(mutant, seed, is_lenient=False)).error:
+        if (run := run_small_cluster(mutant, seed, is_lenient=False)).violation:
             rule_breaches.append(FailingCase(seed, frozenset(), run, is_lenient=False))
-            if (run := run_small_cluster(mutant, seed)).error:
+            if (run := run_small_cluster(mutant, seed)).violation:
                 visible_failures.append(FailingCase(seed, frozenset(), run))
     failing = visible_failures or [case for case in rule_breaches if case.seed <= rule_breaches[0].seed + EXTRA_RUNS]
     return _shrink(mutant, min(failing, key=lambda case: len(case.run.events))) if failing else None
@@ -123,6 +123,8 @@ def find_minimal_case(mutant: Mutant) -> FailingCase | None:
 
 def _shrink(mutant: Mutant, best: FailingCase) -> FailingCase:
     """Remove events by delta debugging for as long as the same invariant is violated."""
+    assert best.run.violation is not None
+    invariant = best.run.violation.invariant
     size = max(len(best.run.events) // 2, 1)
     while True:
         offset, is_shorter = 0, False
@@ -131,9 +133,7 @@ def _shrink(mutant: Mutant, best: FailingCase) -> FailingCase:
             run = run_small_cluster(
                 mutant, best.seed, excluded, end_ms=best.run.end_ms + SLACK_MS, is_lenient=best.is_lenient
             )
-            if run.error.partition(":")[0] == best.run.error.partition(":")[0] and len(run.events) < len(
-                best.run.events
-            ):
+            if run.violation and run.violation.invariant == invariant and len(run.events) < len(best.run.events):
                 best, is_shorter = best._replace(excluded=excluded, run=run), True
             else:
                 offset += size
@@ -201,17 +201,17 @@ class _SmallSimulation:
         )
 
     def run(self, end_ms: int) -> ShrinkResult:
-        cluster, error = self.cluster, ""
+        cluster, violation = self.cluster, None
         try:
             cluster.start()
             cluster.add_clients(self._clients, self._profile)
             while cluster.scheduler.now_ms < end_ms and not all(client.is_done for client in cluster.clients):
                 cluster.run(min(SLACK_MS, end_ms - cluster.scheduler.now_ms))
-        except InvariantError as violation:
-            error = str(violation)
+        except InvariantError as error:
+            violation = error.violation
         except Exception:  # A node that stops on its own assertion is not a counterexample.
-            return ShrinkResult("", ())
-        return ShrinkResult(error, tuple(self._events), cluster.scheduler.now_ms)
+            return ShrinkResult(None, ())
+        return ShrinkResult(violation, tuple(self._events), cluster.scheduler.now_ms)
 
     def _make_rng(self, *name: object) -> random.Random:
         """Create a random generator that depends only on the seed and `name`."""

@@ -96,7 +96,7 @@ class SimSocket:
         """
         self.is_open = True
         self.principal: Principal | None = None
-        """The authenticated peer, standing in for a TLS client certificate."""
+        """The authenticated peer, as if identified by a TLS client certificate."""
         self._scheduler = scheduler
         self._pipe = pipe
         self._dispatch = dispatch

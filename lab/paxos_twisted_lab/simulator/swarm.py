@@ -19,7 +19,7 @@ from paxos_twisted.server.peers.faults import FaultRule
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster, make_rng
-from paxos_twisted_lab.simulator.invariants import InvariantError
+from paxos_twisted_lab.simulator.invariants import InvariantError, Violation
 from paxos_twisted_lab.simulator.linearizability import expand_batches, search_order
 from paxos_twisted_lab.simulator.nemesis import MAINTENANCE_MIX, FaultMix, Nemesis
 from paxos_twisted_lab.simulator.reduced_limits import make_reduced_limits
@@ -62,6 +62,7 @@ class RunResult(msgspec.Struct):
     seed: int
     error: str = ""
     """The failure message, or "" if all invariants held."""
+    violation: Violation | None = None
     traceback: str = ""
     """The formatted traceback of the failure."""
     nodes: int = 0
@@ -241,7 +242,8 @@ def run_seed(
     except OutputError:  # The trace output was closed.
         raise
     except Exception as error:  # Report any exception as a failure of this seed.
-        run.error = str(error) if isinstance(error, InvariantError) else f"CRASH: {error!r}"
+        run.error = str(error) if isinstance(error, InvariantError) else f"crash: {error!r}"
+        run.violation = Violation.from_exception(error)
         run.traceback = traceback.format_exc()
     run.slots = len(cluster.model.results)
     run.events = cluster.scheduler.events

@@ -67,7 +67,7 @@ class _BankSession:
             case _:
                 raise ValueError(f"invalid bank request: {message!r}")
 
-    def end_position(self) -> None:
+    def close(self) -> None:
         self._send = lambda message: None
         self._spawn(self._exit_stack.aclose())
 

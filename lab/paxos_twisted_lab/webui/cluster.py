@@ -104,7 +104,7 @@ class _ClusterSession:
             case _:
                 raise ValueError(f"invalid cluster request: {message!r}")
 
-    def end_position(self) -> None:
+    def close(self) -> None:
         self._send = lambda message: None
         self._spawn(self._pool.closeCachedConnections())
 
@@ -115,7 +115,7 @@ class _ClusterSession:
     async def _poll(self, node: NodeId, after: int, request_id: int) -> None:
         """Forward a node's recording update to the browser, or None if the node is unreachable."""
         update = None
-        url = f"http://{self._backend.config.node(node).http}/reels?after={after}"
+        url = f"http://{self._backend.config.node(node).http}/segments?after={after}"
         try:
             response = await self._agent.request(b"GET", url.encode()).addTimeout(POLL_TIMEOUT_S, self._backend.clock)
             update = msgspec.Raw(await readBody(response).addTimeout(POLL_TIMEOUT_S, self._backend.clock))

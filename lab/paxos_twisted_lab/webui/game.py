@@ -100,6 +100,7 @@ class Game:
         """The held messages by ID, oldest first."""
         self.violation = ""
         """The description of the violation that ended the game, or ""."""
+        self.violated_slots: tuple[str, ...] = ()
         self._has_crashed = False
         self._held_count = 0
         self._partitioned: set[NodeId] = set()
@@ -171,10 +172,10 @@ class Game:
             try:
                 self._dispatch(verb, target)
                 self._advance(STEP_MS if verb in ("deliver", "drop") else MESSAGE_WAIT_MS)
-            except InvariantError as violation:
-                invariant, _, text = str(violation).partition(": ")
+            except InvariantError as error:
+                invariant, self.violated_slots = error.violation.invariant, error.violation.slots
                 self.violation = (
-                    "A deposit was applied twice." if invariant == "XO" else f"{text[:1].upper()}{text[1:]}."
+                    "A deposit was applied twice." if invariant == "exactly-once" else error.violation.summary
                 )
                 self._record_event("violation", self.violation)
             except AssertionError as error:  # An engine's internal consistency check failed.
@@ -234,7 +235,7 @@ class Game:
                 (network.cut if is_partitioned else network.heal)(src, dst)
         (self._partitioned.add if is_partitioned else self._partitioned.discard)(node)
         text = f"Node {node} is partitioned from its peers." if is_partitioned else f"Node {node} is reconnected."
-        self._record_event("fault" if is_partitioned else "return", text, node)
+        self._record_event("fault" if is_partitioned else "recovery", text, node)
 
     def _resolve_node(self, target: str) -> NodeId:
         cluster = self.cluster
@@ -309,13 +310,11 @@ class Game:
         for client in [client for client in self._pending_clients if client.is_done]:
             self._pending_clients.remove(client)
             operation = self.cluster.history.find(client.client, 1)
-            assert operation is not None and operation.end_position is not None
+            assert operation is not None and operation.end is not None
             outcome = "times out. The outcome of its deposit is unknown."
             if operation.result is not None:
                 outcome = f"receives a reply: the balance is {operation.result.balance}."
-            self._record_event(
-                "reply", f"{_format_client(client)} {outcome}", time_ms=operation.end_position // 1_000_000
-            )
+            self._record_event("reply", f"{_format_client(client)} {outcome}", time_ms=operation.end // 1_000_000)
 
     # State shown to the player
 
@@ -327,6 +326,11 @@ class Game:
         if host.is_paused:
             return ["resume"]
         return ["request", "kill", "pause", "heal" if node in self._partitioned else "partition", "wipe"]
+
+    def list_events(self) -> list[str]:
+        """Return the names of the events so far that a lesson goal can refer to, oldest first."""
+        events = [line.transition.value for line in self._recorder.lines if line.transition]
+        return [*events, "violation"] if self.violation else events
 
     def get_proposals(self) -> list[tuple[int, int, str]]:
         """Return (slot, round, description) for every proposal so far."""

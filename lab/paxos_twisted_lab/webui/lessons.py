@@ -8,6 +8,7 @@ import msgspec
 import yaml
 
 from paxos_twisted.observability.recording import Recording
+from paxos_twisted.observability.trace_types import Transition
 from paxos_twisted_lab.simulator.mutants import MUTANTS
 from paxos_twisted_lab.webui.game import Game, GameConfig
 
@@ -34,6 +35,11 @@ class TaskGoal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The exact number of nodes that must be down."""
     waiting: int | None = None
     """The exact number of requests that must be awaiting a reply."""
+
+    def __post_init__(self) -> None:
+        events = (*Transition, "violation")
+        if self.event and self.event not in events:
+            raise ValueError(f"unknown event {self.event!r}; choose from {', '.join(events)}")
 
 
 class Task(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -96,7 +102,7 @@ class LessonAttempt:
         self._begin_task()
 
     def _begin_task(self) -> None:
-        self._baseline = len(self.recording.events), len(self.recording.messages), _count_replies(self.recording)
+        self._baseline = len(self.game.list_events()), len(self.recording.messages), _count_replies(self.recording)
 
     def perform(self, action: str) -> None:
         """Perform an action, and advance to the next task if it completes the current one."""
@@ -121,7 +127,7 @@ class LessonAttempt:
             _count_replies(recording) - replies >= goal.replies
             and goal.delivered
             in ["", *(message.kind for message in recording.messages[messages:] if not message.is_lost)]
-            and any(goal.event in text for text in ["", *(event.text for event in recording.events[events:])])
+            and goal.event in ["", *self.game.list_events()[events:]]
             and goal.down in (None, list(roles.values()).count("down"))
             and goal.waiting in (None, sum(call.ended_ms is None for call in recording.calls))
         )

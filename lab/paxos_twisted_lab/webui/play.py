@@ -3,7 +3,6 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
-from paxos_twisted_lab.simulator.trace_filter import extract_slots
 from paxos_twisted_lab.webui.lessons import Lesson, LessonAttempt
 from paxos_twisted_lab.webui.server import Send, View, ViewSession
 
@@ -35,7 +34,7 @@ class LessonSession(ViewSession):
                 if name not in self._lessons:
                     raise ValueError(f"unknown lesson {name!r}")
                 if self not in self._sessions and len(self._sessions) >= GAMES_MAX:
-                    next(iter(self._sessions)).end_position()
+                    next(iter(self._sessions)).close()
                 self._attempt = LessonAttempt(self._lessons[name])
             case {"action": str(action)}:
                 self._require_attempt().perform(action)
@@ -47,7 +46,7 @@ class LessonSession(ViewSession):
         self._sessions[self] = None
         self._send_state(self._require_attempt())
 
-    def end_position(self) -> None:
+    def close(self) -> None:
         """Discard the game, on disconnection or eviction."""
         self._attempt = None
         self._sessions.pop(self, None)
@@ -67,7 +66,7 @@ class LessonSession(ViewSession):
                 for message_id, (_, _, message) in game.held.items()
             ]
             recording |= {"held": held, "proposals": game.get_proposals()}
-        if slots := extract_slots(game.violation):
+        if slots := game.violated_slots:
             recording["slot"] = int(slots[0])
         self._send(
             {

@@ -50,7 +50,7 @@ class ViewSession(Protocol):
         """
         ...
 
-    def end_position(self) -> None:
+    def close(self) -> None:
         """Release the session's resources after the connection has closed."""
         ...
 
@@ -172,4 +172,4 @@ class _ViewProtocol:
     def connectionLost(self, reason: Failure) -> None:
         self._access.connection_count -= 1
         if self._session is not None:
-            self._session.end_position()
+            self._session.close()

@@ -47,7 +47,7 @@ def test_soak_passes(tmp_path: Path, engine: str, application: str) -> None:
     assert len(report.faults) == 4
 
 
-@pytest.mark.parametrize("name", ["leader-killed", "leader-cut-off", "leader-deaf"])
+@pytest.mark.parametrize("name", ["leader-killed", "leader-partitioned", "leader-partitioned-inbound"])
 def test_crash_test_causes_one_leader_change(tmp_path: Path, name: str) -> None:
     report = run_simulated(
         tmp_path, partial(run_crash_test, spec=SCENARIOS[name]._replace(after_replies=40, hold_s=0.2))
@@ -80,7 +80,7 @@ def test_graceful_restart_causes_one_election_at_any_disk_speed(tmp_path: Path, 
 
     async def script(experiment: Experiment) -> None:
         await experiment.start(clients=4, think_s=0.01)
-        impact = await experiment.inject("restart leader")
+        impact = await experiment.inject("restart-leader")
         await experiment.heal(impact)
         events = [event.event for event in await backend.fetch_events() if event.time_ns >= impact.injected.start_ns]
         assert events.count("promised") == 1

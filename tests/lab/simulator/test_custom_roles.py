@@ -26,7 +26,7 @@ def run_paxossim(directory: Path, source: str, *args: str) -> Result:
     ("original", "replacement"),
     [
         pytest.param("prepare.crnd <= self.rnd", "False", id="promises any round"),
-        pytest.param("self.votes.within(prepare.slot, self.votes.stop)", "()", id="hides its votes"),
+        pytest.param("self.votes.slice(prepare.slot, self.votes.stop)", "()", id="hides its votes"),
     ],
 )
 def test_faulty_acceptor_produces_replayable_counterexample(
@@ -36,7 +36,9 @@ def test_faulty_acceptor_produces_replayable_counterexample(
     assert original in ACCEPTOR_SOURCE
     result = run_paxossim(tmp_path, ACCEPTOR_SOURCE.replace(original, replacement))
     assert result.exit_code == 3, result.output
-    assert re.search(r"(Prepare|Promise): .*\n\n✗ Node \d ", result.output, re.DOTALL), result.output
+    assert re.search(
+        r"(Prepare|Promise): .*\n\n✗ (Node \d promises|The durable round of node \d drops) ", result.output, re.DOTALL
+    ), result.output
     replay_command = re.search(r"paxossim --roles \S+ (replay \d+) --trace", result.output)
     assert replay_command
     assert (

@@ -225,26 +225,28 @@ def lose_acknowledged_request(checker: Invariants) -> None:
 @pytest.mark.parametrize(
     ("name", "violate"),
     [
-        pytest.param("AGR", apply_undecided, id="a value without any vote is applied"),
-        pytest.param("AGR", apply_one_vote, id="a value with one durable vote is applied"),
-        pytest.param("AGR", apply_votes_of_two_rounds, id="votes of two rounds are added up"),
-        pytest.param("AGR", apply_another_command, id="the applied command differs from the chosen one"),
-        pytest.param("AGR", propose_against_chosen, id="a higher round contradicts a chosen value"),
-        pytest.param("AGR", choose_below_a_proposal, id="a chosen value contradicts a higher round's proposal"),
-        pytest.param("AGR", catch_up_with_undecided_vote, id="catch-up sends an undecided vote"),
-        pytest.param("ONE", propose_two_values_in_round, id="two values in one slot and round"),
-        pytest.param("ONE", use_foreign_round, id="a round is used by another node"),
-        pytest.param("ONE", reuse_round_after_restart, id="a round is used again after a restart"),
-        pytest.param("PRO", prepare_not_durable, id="a prepare of a round that is not durable"),
-        pytest.param("PRO", promise_not_durable, id="a promise that is not durable"),
-        pytest.param("PRO", promise_hides_a_vote, id="a promise without a vote that was cast"),
-        pytest.param("PRO", promise_with_wrong_value, id="a promise reports the wrong value"),
-        pytest.param("PRO", promise_with_false_truncation, id="a promise that claims truncation of undecided slots"),
-        pytest.param("PRO", learn_not_durable, id="a learn of a vote that is not durable"),
-        pytest.param("PRO", decrease_round, id="the durable round decreases"),
-        pytest.param("PRO", vote_below_round, id="a vote below the durable round"),
-        pytest.param("VAL", propose_unrequested_value, id="a value that no client sent"),
-        pytest.param("VAL", vote_without_proposal, id="a vote without a proposal"),
+        pytest.param("agreement", apply_undecided, id="a value without any vote is applied"),
+        pytest.param("agreement", apply_one_vote, id="a value with one durable vote is applied"),
+        pytest.param("agreement", apply_votes_of_two_rounds, id="votes of two rounds are added up"),
+        pytest.param("agreement", apply_another_command, id="the applied command differs from the chosen one"),
+        pytest.param("agreement", propose_against_chosen, id="a higher round contradicts a chosen value"),
+        pytest.param("agreement", choose_below_a_proposal, id="a chosen value contradicts a higher round's proposal"),
+        pytest.param("agreement", catch_up_with_undecided_vote, id="catch-up sends an undecided vote"),
+        pytest.param("uniqueness", propose_two_values_in_round, id="two values in one slot and round"),
+        pytest.param("uniqueness", use_foreign_round, id="a round is used by another node"),
+        pytest.param("uniqueness", reuse_round_after_restart, id="a round is used again after a restart"),
+        pytest.param("promise-integrity", prepare_not_durable, id="a prepare of a round that is not durable"),
+        pytest.param("promise-integrity", promise_not_durable, id="a promise that is not durable"),
+        pytest.param("promise-integrity", promise_hides_a_vote, id="a promise without a vote that was cast"),
+        pytest.param("promise-integrity", promise_with_wrong_value, id="a promise reports the wrong value"),
+        pytest.param(
+            "promise-integrity", promise_with_false_truncation, id="a promise that claims truncation of undecided slots"
+        ),
+        pytest.param("promise-integrity", learn_not_durable, id="a learn of a vote that is not durable"),
+        pytest.param("promise-integrity", decrease_round, id="the durable round decreases"),
+        pytest.param("promise-integrity", vote_below_round, id="a vote below the durable round"),
+        pytest.param("validity", propose_unrequested_value, id="a value that no client sent"),
+        pytest.param("validity", vote_without_proposal, id="a vote without a proposal"),
     ],
 )
 def test_violation_is_detected_before_first_decision(name: str, violate: Callable[[Invariants], None]) -> None:
@@ -255,19 +257,19 @@ def test_violation_is_detected_before_first_decision(name: str, violate: Callabl
 @pytest.mark.parametrize(
     ("name", "violate"),
     [
-        pytest.param("AGR", catch_up_with_wrong_value, id="catch-up sends the wrong value"),
-        pytest.param("ADU", skip_a_slot, id="a slot is skipped"),
-        pytest.param("ADU", apply_twice, id="a slot is applied twice"),
-        pytest.param("XO", execute_twice, id="a request is executed in a second slot"),
-        pytest.param("EQ", return_different_result, id="two replicas have different results"),
-        pytest.param("XO", return_wrong_balance, id="the result differs from the model"),
-        pytest.param("SES", reply_before_apply, id="a reply to a request that is not applied"),
-        pytest.param("SES", reply_with_wrong_result, id="a reply with another result"),
-        pytest.param("SES", reply_from_lagging_node, id="a reply by a node that has not applied it"),
-        pytest.param("EQ", snapshot_with_different_digests, id="two state hashes after one slot"),
-        pytest.param("ADU", install_backwards, id="a snapshot below what is applied"),
-        pytest.param("ADU", install_unapplied_snapshot, id="a snapshot of unapplied slots"),
-        pytest.param("DUR", lose_acknowledged_request, id="an acknowledged request is lost"),
+        pytest.param("agreement", catch_up_with_wrong_value, id="catch-up sends the wrong value"),
+        pytest.param("apply-order", skip_a_slot, id="a slot is skipped"),
+        pytest.param("apply-order", apply_twice, id="a slot is applied twice"),
+        pytest.param("exactly-once", execute_twice, id="a request is executed in a second slot"),
+        pytest.param("state-equality", return_different_result, id="two replicas have different results"),
+        pytest.param("exactly-once", return_wrong_balance, id="the result differs from the model"),
+        pytest.param("reply-integrity", reply_before_apply, id="a reply to a request that is not applied"),
+        pytest.param("reply-integrity", reply_with_wrong_result, id="a reply with another result"),
+        pytest.param("reply-integrity", reply_from_lagging_node, id="a reply by a node that has not applied it"),
+        pytest.param("state-equality", snapshot_with_different_digests, id="two state hashes after one slot"),
+        pytest.param("apply-order", install_backwards, id="a snapshot below what is applied"),
+        pytest.param("apply-order", install_unapplied_snapshot, id="a snapshot of unapplied slots"),
+        pytest.param("durability", lose_acknowledged_request, id="an acknowledged request is lost"),
     ],
 )
 def test_violation_is_detected_after_first_decision(name: str, violate: Callable[[Invariants], None]) -> None:
@@ -312,7 +314,7 @@ def test_late_observed_view_moves_commit_to_later_view() -> None:
     assert invariants.commit_views == [2]
     invariants.on_send(NODE_1, NewView(NODE_1, View(3, (NODE_1, NODE_2)), 0, 0))
     assert invariants.commit_views == [4]
-    with pytest.raises(InvariantError, match=r"AGR: the primary of \w+ 5 .* slot 0"):
+    with pytest.raises(InvariantError, match="agreement: the primary of view 5 starts without committed slot 0"):
         invariants.on_send(NODE_3, NewView(NODE_3, View(5, (NODE_3,)), 0, 0))
 
 
@@ -326,5 +328,5 @@ def test_backup_may_acknowledge_slots_committed_after_reconfiguration() -> None:
     invariants.on_durable(NODE_2, [ViewEnteredRecord(2, (NODE_2,), 0, 1), AppendRecord(2, 1, 1, encode_request(1), 0)])
     invariants.on_durable(NODE_3, [ViewEnteredRecord(3, (NODE_2, NODE_3), 0, 2)])
     invariants.on_send(NODE_3, Ack(NODE_3, 3, 1))
-    with pytest.raises(InvariantError, match="PRO: node 3 acknowledges slot 2"):
+    with pytest.raises(InvariantError, match="promise-integrity: node 3 acknowledges slot 2"):
         invariants.on_send(NODE_3, Ack(NODE_3, 3, 2))

@@ -61,7 +61,7 @@ BATCH_RESULT = msgspec.msgpack.encode([10, 10])
 )
 def test_partial_or_repeated_batch_is_detected(first_result: bytes, retry_result: bytes | None) -> None:
     model = ReferenceModel(Bank())
-    with pytest.raises(ModelError, match="XO"):
+    with pytest.raises(ModelError, match="exactly-once"):
         model.check(0, BATCH, first_result)
         model.check(1, None, None)
         model.check(2, BATCH, retry_result)
@@ -86,7 +86,7 @@ def test_batches_are_expanded_for_search() -> None:
     ]
     search_order(expanded, BankModel())
     expanded.operations[-1].result = BankResult(1, 35)
-    with pytest.raises(InvariantError, match="LIN"):
+    with pytest.raises(InvariantError, match="linearizability"):
         search_order(expanded, BankModel())
 
 
@@ -97,7 +97,7 @@ def test_diverged_rows_are_detected(account: int) -> None:
     replica.apply(BankOp(DEPOSIT, 1, 10), 1)
     model.check_state(replica)
     replica.apply(BankOp(DEPOSIT, account, 1), 1)
-    with pytest.raises(ModelError, match="EQ"):
+    with pytest.raises(ModelError, match="state-equality"):
         model.check_state(replica)
 
 
@@ -175,5 +175,5 @@ def test_history_that_contradicts_log_is_rejected(
 
 
 def test_search_detects_violation_without_log() -> None:
-    with pytest.raises(InvariantError, match="LIN"):
+    with pytest.raises(InvariantError, match="linearizability"):
         search_order(make_history(("call", 1), ("ok 20", 1), ("call", 2), ("ok 10", 2)), BankModel())

@@ -42,7 +42,7 @@ def test_catching_run_passes_without_mutant(mutant: Mutant) -> None:
 
 def test_fast_quorum_is_not_a_decision_until_command_leader_persists_it() -> None:
     """Regression test for a false positive in the EPaxos invariant checker."""
-    mutant = next(mutant for mutant in MUTANTS.values() if (mutant.engine, mutant.stress) == ("epaxos", "rot"))
+    mutant = next(mutant for mutant in MUTANTS.values() if (mutant.engine, mutant.stress) == ("epaxos", "corruption"))
     assert not run_baseline(mutant, 2).error
 
 

@@ -113,14 +113,14 @@ def reorder_barrier(checker: PartialOrderInvariants) -> None:
     ],
 )
 def test_reordering_interfering_commands_is_detected(violate: Callable[[PartialOrderInvariants], None]) -> None:
-    with pytest.raises(InvariantError, match=r"^EX"):
+    with pytest.raises(InvariantError, match=r"^execution-order"):
         violate(make_checker())
 
 
 def test_different_results_are_detected() -> None:
     invariants = make_checker()
     invariants.on_applied(NODE_1, 0, [make_deposit(1, 1)], [make_result(1)])
-    with pytest.raises(InvariantError, match=r"^EQ"):
+    with pytest.raises(InvariantError, match=r"^state-equality"):
         invariants.on_applied(NODE_2, 0, [make_deposit(1, 1)], [make_result(1, 2)])
 
 
@@ -130,7 +130,7 @@ def test_different_states_after_same_commands_are_detected() -> None:
     for node in (NODE_1, NODE_2):
         invariants.on_applied(node, 0, [make_deposit(1, 1)], [make_result(1)])
     invariants.on_snapshot_started(NODE_1, list(funded_bank.tables()))
-    with pytest.raises(InvariantError, match=r"^EQ"):
+    with pytest.raises(InvariantError, match=r"^state-equality"):
         invariants.on_snapshot_started(NODE_2, list(empty_bank.tables()))
 
 
@@ -141,8 +141,8 @@ def test_installed_snapshot_must_be_known_and_cover_executed_commands() -> None:
     invariants.on_record(NODE_1, SnapshotCompleteRecord(0, 1, "digest"))
     invariants.on_installed(NODE_2, 0, "digest", True)
     assert invariants.has_converged((NODE_1, NODE_2))
-    with pytest.raises(InvariantError, match=r"^ADU"):
+    with pytest.raises(InvariantError, match=r"^apply-order"):
         invariants.on_installed(NODE_2, 0, "another", True)
     invariants.on_applied(NODE_2, 1, [make_deposit(2, 2)], [make_result(2)])
-    with pytest.raises(InvariantError, match=r"^ADU"):
+    with pytest.raises(InvariantError, match=r"^apply-order"):
         invariants.on_installed(NODE_2, 0, "digest", True)

@@ -14,13 +14,13 @@ class RecordingProtocol(Protocol):
 
     def __init__(self) -> None:
         self.data = b""
-        self.end_position = ""
+        self.close_reason = ""
 
     def dataReceived(self, data: bytes) -> None:
         self.data += data
 
     def connectionLost(self, reason: Any = None) -> None:
-        self.end_position = reason.type.__name__
+        self.close_reason = reason.type.__name__
 
 
 class SocketHarness:
@@ -83,7 +83,7 @@ def test_close_delivers_pending_data_first() -> None:
     harness.client.transport.write(b"good bye")
     harness.client.transport.loseConnection()
     harness.run(10)
-    assert (harness.server.data, harness.server.end_position, harness.client.end_position) == (
+    assert (harness.server.data, harness.server.close_reason, harness.client.close_reason) == (
         b"good bye",
         "ConnectionDone",
         "ConnectionDone",
@@ -95,10 +95,10 @@ def test_rebooted_host_resets_old_connection() -> None:
     harness.dial()
     harness.sockets[0].abandon(notify_peer=False)
     harness.run(1000)
-    assert not harness.client.end_position
+    assert not harness.client.close_reason
     harness.client.transport.write(b"are you there?")
     harness.run(10)
-    assert (harness.client.end_position, harness.server.end_position) == ("ConnectionLost", "")
+    assert (harness.client.close_reason, harness.server.close_reason) == ("ConnectionLost", "")
 
 
 def test_connection_to_stopped_process_is_refused() -> None:
@@ -118,4 +118,4 @@ def test_canceled_connect_closes_server_side() -> None:
     harness.is_cut = False
     harness.run(1000)
     assert harness.client.transport is None
-    assert harness.server.end_position == "ConnectionDone"
+    assert harness.server.close_reason == "ConnectionDone"

@@ -1,4 +1,4 @@
-"""Whole-cluster simulator tests: determinism, swarm runs, scenarios and the `paxossim` commands."""
+"""End-to-end simulator tests: determinism, swarm runs, scenarios and the `paxossim` commands."""
 
 import re
 from pathlib import Path
@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from paxos_twisted.observability.trace_types import TraceLine
 from paxos_twisted.protocol.command import OpBatch
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.adapters.multipaxos import get_engine, highest_round_counter
@@ -18,7 +19,7 @@ from paxos_twisted_lab.simulator.scenario import Scenario
 from paxos_twisted_lab.simulator.scenarios import SCENARIOS
 from paxos_twisted_lab.simulator.swarm import SimConfig, generate_plan, run_seed, run_swarm
 from paxos_twisted_lab.simulator.trace import Trace
-from paxos_twisted_lab.simulator.trace_filter import narrowed
+from paxos_twisted_lab.simulator.trace_filter import narrow_description
 from tests.golden import simulated
 
 pytestmark = pytest.mark.simulation
@@ -38,7 +39,7 @@ def test_seeds_differ() -> None:
 
 @pytest.mark.long
 def test_swarm_passes() -> None:
-    """These seeds lie outside the range that `make sim` covers."""
+    """Use seeds outside the range that `make sim` covers."""
     summary = run_swarm(range(900_000, 900_020), 1)
     assert not summary.failures, summary.failures[0].error
     assert summary.runs == 20
@@ -69,7 +70,7 @@ def test_empty_node_retries_join_after_lost_rejections() -> None:
 
 
 def test_restored_copy_may_wait_for_member_with_corrupt_log() -> None:
-    """That member cannot start, so the final checks must treat it as lost."""
+    """A member with a corrupt log cannot start, so the final checks must treat it as lost."""
     assert not run_seed(712, config=SimConfig("epaxos", "kv")).error
 
 
@@ -81,7 +82,7 @@ def test_stale_join_handshake_does_not_fence_sender() -> None:
 def test_generated_plans_cover_edge_cases() -> None:
     plans = [generate_plan(seed) for seed in range(300)]
     assert {plan.nodes for plan in plans} == {3, 5, 7}
-    assert {plan.settings.policy for plan in plans} == {"lab", "sticky"}
+    assert {plan.settings.policy for plan in plans} == {"monarchical", "sticky"}
     assert {plan.settings.alpha for plan in plans} >= {1, 3, 8, 64, 1024}
     assert any(plan.mix.corruption for plan in plans)
     assert any(plan.has_maintenance for plan in plans)
@@ -155,7 +156,7 @@ def test_swarm_replay_and_scenario_commands() -> None:
     assert "Promise: promises round 1003 " in output
     assert "Accept:" not in output
     scenario = runner.invoke(cli, ["scenario", "star", "--seeds", "1"])
-    assert "LIV, the hub leads" in scenario.output
+    assert "liveness, the hub leads" in scenario.output
     assert runner.invoke(cli, ["scenario", "nonsense"]).exit_code == 2
 
 
@@ -167,7 +168,7 @@ def test_mutants_command_prints_short_counterexample() -> None:
     assert len(lines[0].splitlines()) < 30
     assert "Prepare: requests promises for round" in lines[0]
     assert "Accept: proposes" in lines[0]
-    assert "proposes" in conclusion
+    assert "proposes a different value" in conclusion
     slot, rnd = re.findall(r"\d+", conclusion)[:2]
     assert len(re.findall(rf"vote[sd] in slot {slot}, round {rnd}", lines[0])) >= 2, (
         "the trace must show a quorum of votes"
@@ -178,8 +179,8 @@ def test_mutants_command_prints_short_counterexample() -> None:
 def test_mutants_command_records_and_prints_counterexample(tmp_path: Path) -> None:
     record_path = tmp_path / "recording.html"
     output = CliRunner().invoke(cli, ["mutants", "learner-minority", "--record", str(record_path)]).stdout
-    assert output.startswith("Here a slot counts as decided")
-    assert "(Accept to all peers" in output
+    assert output.startswith("Injected bug: Decide a slot with one vote less")
+    assert "Accept to all peers: node" in output
     assert len(re.findall(r"[.?]\s", output)) <= 30
     assert '"rule":"A decision needs the votes of a majority."' in record_path.read_text()
 
@@ -188,9 +189,9 @@ def test_mutants_command_records_and_prints_counterexample(tmp_path: Path) -> No
 def test_gallery_counterexamples_include_root_cause(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("paxos_twisted_lab.simulator.counterexample.EXTRA_SEARCH_EVENTS", 0)
     causes = {
-        "copy-takes-part-at-once": "gets an older copy of its disk.",
+        "disk-copy-unverified": "gets an older copy of its disk.",
         "read-below-phase-1": "serves a read from its state at slot",
-        "delayed by": "ms later.",
+        "learner-mixes-rounds": "delayed by",
         "phase1-binds-nothing": "ignored its own vote.",
     }
     for entry in list(build_entries(causes, 1)):
@@ -201,10 +202,11 @@ def test_gallery_counterexamples_include_root_cause(monkeypatch: pytest.MonkeyPa
 
 def test_run_description_is_narrowed_to_failing_slot() -> None:
     proposals = [(2, 2002, "pay 84"), (2, 3001, "pay 9")]
-    run = "slots 0 to 6, round 3001."
-    assert narrowed(f'Vote for "pay 18" and 6 more in {run}', proposals) == 'Vote for "pay 9" in slot 2, round 3001.'
-    assert narrowed(f"I have voted in {run}", proposals) == "I have voted in slot 2, round 3001."
-    assert narrowed(f"I have voted in {run}", [(7, 3001, "pay 9")]) == f"I have voted in {run}"
+    accept = TraceLine(0, 1, "Accept", "original", slot=0, count=7, rnd=3001)
+    learn = TraceLine(0, 2, "Learn", "original", slot=0, count=7, rnd=3001)
+    assert narrow_description(accept, proposals) == 'proposes "pay 9" in slot 2, round 3001'
+    assert narrow_description(learn, proposals) == "votes in slot 2, round 3001"
+    assert narrow_description(learn, [(7, 3001, "pay 9")]) == "original"
 
 
 def test_replay_prints_and_records_a_run(tmp_path: Path) -> None:

@@ -81,7 +81,7 @@ def test_random_play_causes_no_violation(seed: int) -> None:
         ("tasks: [{instruction: Nothing, goal: {bogus: 1}}]", r"`bogus` - at `\$\.tasks"),
         ("cluster: {engine: raft}", "unknown engine 'raft'; choose from multipaxos"),
         ("cluster: {settings: {beta: 1}}", "no setting 'beta'"),
-        ("rule: pb-views-assumed", "multipaxos has no rule"),
+        ("rule: pb-view-without-vote", "multipaxos has no rule"),
     ],
 )
 def test_invalid_lesson_error_names_file_and_field(line: str, pattern: str, tmp_path: Path) -> None:

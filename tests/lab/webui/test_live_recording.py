@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.requires("chromium")]
 
 END_MS = 9000
 HEARTBEAT: Any = ("Heartbeat", "heartbeat", "reports that it is alive", [], False, [])
-KINDS = {"is dead": "fault", "is silent": "fault", "is heard again": "return", "is started": "return"}
+KINDS = {"is down": "fault", "is unresponsive": "fault", "is reachable": "recovery", "is started": "recovery"}
 
 
 def make_update(
@@ -39,13 +39,19 @@ def make_update(
     segment = RecordingSegment(
         node=node,
         start=start * 1000,
-        end_position=END_MS * 1000,
+        end=END_MS * 1000,
         kinds=[HEARTBEAT],
         messages=[(to_offset_us(time_ms), other, 0) for time_ms, other in heartbeats],
         roles=[(to_offset_us(time_ms), role, leader, rnd) for time_ms, role, leader, rnd in roles],
         decided=[(to_offset_us(END_MS), -1)],
         events=[
-            RecordedEvent(to_offset_us(time_ms), peer, KINDS[description], f"Node {peer} {description}.")
+            RecordedEvent(
+                to_offset_us(time_ms),
+                peer,
+                KINDS[description],
+                f"Node {peer} {description}.",
+                description.removeprefix("is "),
+            )
             for time_ms, peer, description in events
         ],
         calls=[],
@@ -74,13 +80,13 @@ def open_recording(page: Browser, directory: Path, *nodes: RecordingUpdate) -> N
 
 
 def read_headline(page: Browser, time_ms: int) -> str:
-    page.run(f"page.go({time_ms})")
+    page.run(f"page.seek({time_ms})")
     text: str = page.run("new Promise(done => setTimeout(() => done(document.querySelector('h1').innerText)))")
     return text.strip()
 
 
 def test_restarted_node_history_is_inferred_from_peers(page: Browser, tmp_path: Path) -> None:
-    crash_events = [(5000, 2, "is dead"), (7100, 2, "is heard again")]
+    crash_events = [(5000, 2, "is down"), (7100, 2, "is reachable")]
     open_recording(
         page,
         tmp_path,
@@ -90,10 +96,10 @@ def test_restarted_node_history_is_inferred_from_peers(page: Browser, tmp_path: 
     )
     assert read_headline(page, 1000) == "Node 2 leads. All nodes are up."
     assert read_headline(page, 4000) == "Node 3 leads. All nodes are up."
-    assert page.run("page.film.value.state(2, 4000).role") == "follower"
+    assert page.run("page.recording.value.state(2, 4000).role") == "follower"
     assert read_headline(page, 6000) == "Node 3 leads. Node 2 is down."
     assert read_headline(page, 8000) == "Node 3 leads. All nodes are up."
-    assert not page.run("page.film.value.messages.some(one => one.isLost)")
+    assert not page.run("page.recording.value.messages.some(item => item.isLost)")
 
 
 def test_node_without_data_is_shown_as_unknown(page: Browser, tmp_path: Path) -> None:
@@ -104,14 +110,14 @@ def test_node_without_data_is_shown_as_unknown(page: Browser, tmp_path: Path) ->
         make_update(2, [(0, "follower", 1, 1001)]),
         make_update(3, [(7000, "follower", 1, 1001)]),
     )
-    assert read_headline(page, 1000) == "Node 1 leads. Nothing is known of node 3."
+    assert read_headline(page, 1000) == "Node 1 leads. There is no data for node 3."
     assert read_headline(page, 3000) == "Node 1 leads. All nodes are up."
 
 
 def test_player_does_not_open_at_fault_before_recording_start(page: Browser, tmp_path: Path) -> None:
     events = [
-        RecordedEvent(1_000_000, 2, "fault", "Node 2 is dead."),
-        RecordedEvent(2_000_000, 2, "return", "Node 2 is heard again."),
+        RecordedEvent(1_000_000, 2, "fault", "Node 2 is down.", "down"),
+        RecordedEvent(2_000_000, 2, "recovery", "Node 2 is reachable.", "reachable"),
     ]
     nodes = [make_update(node, [(7000, "leader" if node == 1 else "follower", 1, 1001)]) for node in (1, 2, 3)]
     open_recording(page, tmp_path, *(replace(update, event_history=events) for update in nodes))
@@ -119,28 +125,28 @@ def test_player_does_not_open_at_fault_before_recording_start(page: Browser, tmp
 
 
 def test_partition_is_attributed_to_isolated_node(page: Browser, tmp_path: Path) -> None:
-    majority_events = [(2000, 1, "is silent"), (5000, 1, "is heard again")]
+    majority_events = [(2000, 1, "is unresponsive"), (5000, 1, "is reachable")]
     isolated_events = [
-        (2010, 2, "is silent"),
-        (2010, 3, "is silent"),
-        (5000, 2, "is heard again"),
-        (5000, 3, "is heard again"),
+        (2010, 2, "is unresponsive"),
+        (2010, 3, "is unresponsive"),
+        (5000, 2, "is reachable"),
+        (5000, 3, "is reachable"),
     ]
     open_recording(
         page,
         tmp_path,
         make_update(
-            1, [(0, "leader", 1, 1001), (2010, "follower", -1, 1001)], [*isolated_events, (7000, 3, "is silent")]
+            1, [(0, "leader", 1, 1001), (2010, "follower", -1, 1001)], [*isolated_events, (7000, 3, "is unresponsive")]
         ),
         make_update(2, [(0, "follower", 1, 1001), (2050, "leader", 2, 2002)], majority_events),
         make_update(3, [(0, "follower", 1, 1001), (2050, "follower", 2, 2002)], majority_events),
     )
-    assert read_headline(page, 3000) == "Node 2 leads. Node 1 is cut off."
+    assert read_headline(page, 3000) == "Node 2 leads. Node 1 is partitioned."
     assert read_headline(page, 6000) == "Node 2 leads. All nodes are up."
-    assert read_headline(page, 8000) == "Node 2 leads. Node 1 does not hear node 3."
-    events = page.run("[...document.querySelectorAll('.story span')].map(one => one.innerText)")
-    assert events == ["Node 1 is cut off.", "Node 1 is heard again."]
-    assert page.run("document.querySelector('.story .fault time').innerText").endswith(":02")
+    assert read_headline(page, 8000) == "Node 2 leads. Node 1 receives nothing from node 3."
+    events = page.run("[...document.querySelectorAll('.events span')].map(item => item.innerText)")
+    assert events == ["Node 1 is partitioned.", "Node 1 is reachable."]
+    assert page.run("document.querySelector('.events .fault time').innerText").endswith(":02")
 
 
 def test_heartbeats_are_identified_by_stamp() -> None:
@@ -160,6 +166,7 @@ def test_unstamped_heartbeats_are_matched_to_their_arrivals(
         make_update(2, [(0, "follower", 1, 1001)], heartbeats=[(time_ms, 1) for time_ms in arrivals]),
     )
     latencies = page.run(
-        "page.film.value.messages.filter(one => one.t >= 1000).map(one => !one.isLost && one.came - one.t)"
+        "page.recording.value.messages.filter(item => item.t >= 1000).map(item => !item.isLost && "
+        "item.arrivedAt - item.t)"
     )
     assert latencies == [time_ms not in lost and latency_ms for time_ms in sent if time_ms >= 1000]

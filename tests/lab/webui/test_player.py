@@ -1,6 +1,7 @@
 """Tests of recordings and of their playback in a real browser."""
 
 import json
+import os
 import re
 import shutil
 import subprocess
@@ -9,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from paxos_twisted_lab.simulator.gallery import build_entries, render_gallery
 from paxos_twisted_lab.simulator.mutants import MUTANTS
 from paxos_twisted_lab.simulator.recorder import Recorder
 from paxos_twisted_lab.simulator.scenario import run_scenario
@@ -17,7 +19,6 @@ from paxos_twisted_lab.simulator.trace import Trace
 from tests.lab.webui.browser import CHROMIUM, Browser
 
 ROOT = Path(__file__).resolve().parents[3]
-GALLERY = ROOT / "docs/gallery.html"
 
 
 def render_failover() -> str:
@@ -63,7 +64,7 @@ def test_recording_plays_in_browser(failover_html: str, tmp_path: Path) -> None:
         [str(CHROMIUM), *options, f"{file.as_uri()}?t=480"], capture_output=True, text=True, timeout=240, check=True
     ).stdout
     headline = re.sub(r"<[^>]+>", "", dom[dom.index("<h1") : dom.index("</h1>")])
-    assert headline.startswith("Nobody leads. Node 3 is down."), headline
+    assert headline.startswith("There is no leader. Node 3 is down."), headline
 
 
 @pytest.mark.integration
@@ -81,8 +82,20 @@ def test_timeline_and_requests_are_keyboard_accessible(failover_html: str, tmp_p
         browser.wait("document.querySelector('.message h2')?.innerText === 'Accept'")
 
 
-def test_gallery_has_short_counterexample_for_each_multipaxos_rule() -> None:
-    match = re.search(r'id="recording">(.*?)</script>', GALLERY.read_text(), re.DOTALL)
+@pytest.fixture(scope="module")
+def gallery(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The full gallery under `make gallery`, or otherwise a small one that is quick to generate."""
+    if "GALLERY_FILE" in os.environ:
+        return Path(os.environ["GALLERY_FILE"]).resolve()
+    path = tmp_path_factory.mktemp("gallery") / "gallery.html"
+    entries = list(build_entries(["phase1-minority", "any-vrnd", "accept-below-promise"], jobs=1))
+    path.write_text(render_gallery(entries), encoding="utf-8")
+    return path
+
+
+@pytest.mark.integration
+def test_gallery_has_short_counterexample_for_each_multipaxos_rule(gallery: Path) -> None:
+    match = re.search(r'id="recording">(.*?)</script>', gallery.read_text(), re.DOTALL)
     assert match is not None
     for entry in json.loads(match[1])["gallery"]:
         assert entry["name"] in MUTANTS, "make gallery"
@@ -98,13 +111,15 @@ def test_gallery_has_short_counterexample_for_each_multipaxos_rule() -> None:
 
 @pytest.mark.integration
 @pytest.mark.requires("chromium")
-def test_reduced_motion_steps_between_events(tmp_path: Path) -> None:
+def test_reduced_motion_steps_between_events(gallery: Path, tmp_path: Path) -> None:
     with Browser(tmp_path) as browser:
         browser.call("Emulation.setEmulatedMedia", features=[{"name": "prefers-reduced-motion", "value": "reduce"}])
-        browser.open(f"{GALLERY.as_uri()}#phase1-minority")
+        browser.open(f"{gallery.as_uri()}#phase1-minority")
         time = browser.wait("window.page?.t?.value")
         assert "Phase 1 needs a majority." in browser.run("document.querySelector('h1').innerText")
-        assert time in browser.run("[page.film.value.file.end, ...page.film.value.file.events.map(one => one.t)]")
+        assert time in browser.run(
+            "[page.recording.value.data.end, ...page.recording.value.data.events.map(item => item.t)]"
+        )
 
 
 @pytest.mark.integration

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.integration
 @pytest.fixture(scope="module")
 def url() -> Iterator[str]:
     """Start a web UI server and yield its URL, including the access key."""
-    with start("paxoscluster", "page", "--port", 0) as server:
+    with start("paxoscluster", "ui", "--port", 0) as server:
         assert server.stdout is not None
         try:
             yield server.stdout.readline().split()[0]
@@ -50,22 +50,22 @@ def test_lesson_and_game_can_be_completed_in_browser(url: str, tmp_path: Path) -
             for label in labels:
                 button = f"""document.querySelector('button[aria-label="{label}"]')"""
                 page.wait(f"!!{button}")
-                before = page.run("page.film.value.file.end")
+                before = page.run("page.recording.value.data.end")
                 page.run(f"{button}.click()")
-                page.wait(f"page.film.value.file.end > {before}")
+                page.wait(f"page.recording.value.data.end > {before}")
 
         page.open(f"{url}/lessons")
         page.wait("document.querySelectorAll('.choices a').length === 10")
         page.run("document.querySelector('.choices a').click()")
         press("Send request: node 3", "Kill: node 1", "Send request: node 3", "Kill: node 2", "Send request: node 3")
         assert "There is no reply." in read_sidebar()
-        assert page.run("document.querySelector('h1').innerText").startswith("Nobody leads.")
+        assert page.run("document.querySelector('h1').innerText").startswith("There is no leader.")
         press("Restart: node 1")
         assert "Lesson complete." in read_sidebar()
         page.press("ArrowRight")
-        assert page.run("page.t.value === page.film.value.file.end")
+        assert page.run("page.t.value === page.recording.value.data.end")
         page.run("""document.querySelector('[aria-label="Play backwards"]').click()""")
-        page.wait("page.t.value < page.film.value.file.end")
+        page.wait("page.t.value < page.recording.value.data.end")
 
         page.open(f"{url}/play/1-one-promise")
         page.wait("document.querySelector('h2')?.innerText === 'Phase 1 without a quorum'")

@@ -1,6 +1,7 @@
 """Scenarios with wall-clock skew."""
 
 from paxos_twisted.common.types import NodeId
+from paxos_twisted.observability.trace_types import Transition
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.scenario import Harness, scenario
 
@@ -19,7 +20,11 @@ def wrong_year(harness: Harness) -> None:
     def set_clocks(skew_ms: int, *nodes: NodeId) -> None:
         for node in nodes:
             cluster.nodes[node].clock.wall_skew_ms = skew_ms
-            cluster.trace_change(node, f"has its clock set {'to another year' if skew_ms else 'back to the true time'}")
+            cluster.trace_change(
+                node,
+                f"has its clock set {'to another year' if skew_ms else 'back to the true time'}",
+                None if skew_ms else Transition.CLOCK_CORRECTED,
+            )
 
     for _ in range(2):
         offset_ms = harness.rng.choice((-50 * YEAR_MS, -YEAR_MS, YEAR_MS))

@@ -8,7 +8,7 @@ from paxos_twisted_lab.simulator.cluster import SimCluster
 from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Harness, scenario
 
 
-@scenario(42, "power-cut-all", "DUR, AGR")
+@scenario(42, "power-cut-all", "durability, agreement")
 def power_cut_all(harness: Harness) -> None:
     """Cut power to all nodes after a random disk commit."""
     cluster = harness.start_cluster(5)
@@ -30,7 +30,7 @@ def power_cut_all(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(43, "lost-suffix", "PRO, DUR")
+@scenario(43, "lost-suffix", "promise-integrity, durability")
 def lost_suffix(harness: Harness) -> None:
     """Cut power to random nodes repeatedly, losing arbitrary subsets of their unsynced rows."""
     cluster = harness.start_cluster(3)
@@ -58,10 +58,10 @@ def torn_last(harness: Harness) -> None:
         cluster.cut_power(node)
         cluster.run(20)
         cluster.restart(node)
-        if any("being written" in finding for finding in cluster.nodes[node].findings):
+        if any("torn write" in finding for finding in cluster.nodes[node].findings):
             break
     harness.check(
-        any("being written" in finding for finding in cluster.nodes[node].findings), "recovery truncates a torn write"
+        any("torn write" in finding for finding in cluster.nodes[node].findings), "recovery truncates a torn write"
     )
     cluster.finish()
 
@@ -71,7 +71,7 @@ def _read_votes(cluster: SimCluster, node: NodeId) -> list[tuple[int, Slot]]:
     return [(seq, record.slot) for seq, record in cluster.disk(node).read_log() if isinstance(record, VoteRecord)]
 
 
-@scenario(45, "rot", "no vote is lost or fabricated; peers repair the log")
+@scenario(45, "corruption", "no vote is lost or fabricated; peers repair the log")
 def corruption(harness: Harness) -> None:
     """Corrupt older votes in different slots on two nodes, and then the last acknowledged vote."""
     cluster = harness.start_cluster(3)
@@ -97,7 +97,7 @@ def corruption(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(46, "rot-all", "the cluster stalls instead of deciding a wrong value")
+@scenario(46, "corruption-all", "the cluster stalls instead of deciding a wrong value")
 def corruption_all(harness: Harness) -> None:
     """Corrupt every node's vote for one slot. The lost value must not be replaced by another."""
     cluster = harness.start_cluster(3)
@@ -119,10 +119,10 @@ def corruption_all(harness: Harness) -> None:
     harness.check(applied < slot, f"no node decides slot {slot} again")
     for node in cluster.ids:
         findings = cluster.nodes[node].findings
-        harness.check(any("silent" in finding for finding in findings), f"node {node} reports that it abstains")
+        harness.check(any("abstain" in finding for finding in findings), f"node {node} reports that it abstains")
 
 
-@scenario(47, "fsync-error-once", "the node stops; PRO")
+@scenario(47, "fsync-error-once", "the node stops; promise-integrity")
 def fsync_error_once(harness: Harness) -> None:
     """Fail a single fsync. The node must stop, because the page cache can no longer be trusted."""
     cluster = harness.start_cluster(3)
@@ -143,8 +143,8 @@ def fsync_error_once(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(48, "disk-full", "no false acknowledgment; LIV once space is freed")
-@scenario(48, "pb-disk-full", "no false acknowledgment; LIV once space is freed", engine="primary-backup")
+@scenario(48, "disk-full", "no false acknowledgment; liveness once space is freed")
+@scenario(48, "pb-disk-full", "no false acknowledgment; liveness once space is freed", engine="primary-backup")
 def disk_full(harness: Harness) -> None:
     """Fill the leader's disk, then a follower's, then all disks."""
     cluster = harness.start_cluster(3)
@@ -175,7 +175,7 @@ def disk_full(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(49, "slow-disk-leader", "leadership moves, LIV")
+@scenario(49, "slow-disk-leader", "leadership moves, liveness")
 def slow_disk_leader(harness: Harness) -> None:
     """Make the leader's disk 400 times slower."""
     cluster = harness.start_cluster(3)
@@ -194,7 +194,7 @@ def slow_disk_leader(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(50, "lost-disk", "the node is rejected, AGR")
+@scenario(50, "lost-disk", "the node is rejected, agreement")
 def lost_disk(harness: Harness) -> None:
     """Restart a node with its old ID and an empty disk."""
     cluster = harness.start_cluster(3)
@@ -214,7 +214,7 @@ def lost_disk(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(51, "old-disk", "the node is rejected, AGR")
+@scenario(51, "old-disk", "the node is rejected, agreement")
 def old_disk(harness: Harness) -> None:
     """Restart a node from an old copy of its disk."""
     cluster = harness.start_cluster(3)

@@ -60,7 +60,7 @@ def _check_linearizable(cluster: SimCluster) -> None:
     search_order(cluster.history, cluster.workload.get_checker_model())
 
 
-@scenario(45, "epaxos-rot", "no vote is lost or fabricated; peers repair the log", engine=EPAXOS)
+@scenario(45, "epaxos-corruption", "no vote is lost or fabricated; peers repair the log", engine=EPAXOS)
 def corruption(harness: Harness) -> None:
     """Corrupt older instance records on two replicas, and then the latest record."""
     cluster = harness.start_cluster(harness.rng.choice((3, 5)))
@@ -82,7 +82,7 @@ def corruption(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(45, "epaxos-rot-snapshot", "the state is recovered from peers", COMPACTING_LIMITS, engine=EPAXOS)
+@scenario(45, "epaxos-corrupt-snapshot", "the state is recovered from peers", COMPACTING_LIMITS, engine=EPAXOS)
 def corrupt_snapshot(harness: Harness) -> None:
     """Corrupt a replica's snapshot after compaction, so that it must recover from its peers."""
     cluster = harness.start_cluster(3, snapshot_interval_slots=20)
@@ -102,7 +102,9 @@ def corrupt_snapshot(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(42, "epaxos-snapshots-apart", "LIV with mutually incomparable snapshots", COMPACTING_LIMITS, engine=EPAXOS)
+@scenario(
+    42, "epaxos-divergent-snapshots", "liveness with mutually incomparable snapshots", COMPACTING_LIMITS, engine=EPAXOS
+)
 def divergent_snapshots(harness: Harness) -> None:
     """Cut all power when each replica's snapshot contains an instance that no other replica has executed."""
     cluster = harness.start_cluster(3, snapshot_interval_slots=10**9)
@@ -137,7 +139,7 @@ def divergent_snapshots(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(54, "fast-and-slow", "EX, LIN", engine=EPAXOS)
+@scenario(54, "fast-and-slow", "execution-order, linearizability", engine=EPAXOS)
 def fast_and_slow(harness: Harness) -> None:
     """Send interfering and independent writes to all replicas."""
     cluster = harness.start_cluster(5)
@@ -179,7 +181,7 @@ def _crash_command_leader(
     return command_leader
 
 
-@scenario(55, "owner-dies-early", "EA, XO", engine=EPAXOS)
+@scenario(55, "command-leader-crash-early", "instance-agreement, exactly-once", engine=EPAXOS)
 def command_leader_crash_early(harness: Harness) -> None:
     """Kill a command leader after at most one peer has pre-accepted its last instances."""
     cluster = harness.start_cluster(5, overrides={"thrifty": harness.rng.random() < 0.5})
@@ -205,7 +207,7 @@ def command_leader_crash_early(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(56, "owner-dies-fast-quorum", "recovery preserves the command leader's value", engine=EPAXOS)
+@scenario(56, "command-leader-crash-after-commit", "recovery preserves the command leader's value", engine=EPAXOS)
 def command_leader_crash_after_commit(harness: Harness) -> None:
     """Kill a command leader after it has committed, but before any Commit is delivered."""
     cluster = harness.start_cluster(5, overrides={"thrifty": harness.rng.random() < 0.5})
@@ -236,7 +238,7 @@ def command_leader_crash_after_commit(harness: Harness) -> None:
     )
 
 
-@scenario(57, "two-recoverers", "EA: the value accepted in the highest ballot wins", engine=EPAXOS)
+@scenario(57, "two-recoverers", "instance-agreement: the value accepted in the highest ballot wins", engine=EPAXOS)
 def two_recoverers(harness: Harness) -> None:
     """Delay and drop messages while several replicas recover a crashed command leader's instances."""
     cluster = harness.start_cluster(5, overrides={"recovery_timeout_ms": 60, "retransmit_timeout_ms": 60})
@@ -292,9 +294,9 @@ class _AcceptorGroup:
         return Accept(recoverer, 0, 0, ballot, value.deps, value.seq, value.body, value.count)
 
 
-@scenario(57, "sutra", "EA: the published counterexample to a single ballot variable")
+@scenario(57, "sutra", "instance-agreement: the published counterexample to a single ballot variable")
 def sutra(harness: Harness) -> None:
-    """Replay Sutra's counterexample directly on the acceptors. [Sutra 2020]
+    """Replay Sutra's counterexample directly on the acceptors [Sutra 2020].
 
     In the last step, replica 2 has accepted a value in ballot 1002 and has since only promised ballot 2001.
     """
@@ -342,7 +344,7 @@ def sutra(harness: Harness) -> None:
     )
 
 
-@scenario(58, "late-preaccept", "EA: a replica that promised a higher ballot rejects a late PreAccept")
+@scenario(58, "late-preaccept", "instance-agreement: a replica that promised a higher ballot rejects a late PreAccept")
 def late_preaccept(harness: Harness) -> None:
     """Deliver a PreAccept after recovery chose a no-op. Late votes could let the command leader commit as well."""
     acceptors = _AcceptorGroup()
@@ -355,7 +357,7 @@ def late_preaccept(harness: Harness) -> None:
     harness.check(isinstance(reply, Preempted), "replica 4 rejects the PreAccept after promising ballot 1002")
 
 
-@scenario(61, "recovery-waits", "EV: recovery waits for an undecided conflicting instance")
+@scenario(61, "recovery-waits", "dependency-visibility: recovery waits for an undecided conflicting instance")
 def recovery_waits(harness: Harness) -> None:
     """Recover a deposit that replicas 3 and 4 pre-accepted while replica 2 started an interfering instance."""
     acceptors = _AcceptorGroup()
@@ -367,7 +369,7 @@ def recovery_waits(harness: Harness) -> None:
     harness.check(accept is None, "recovery waits, because either instance may be committed")
 
 
-@scenario(58, "slow-owner", "EA, XO", engine=EPAXOS)
+@scenario(58, "slow-command-leader", "instance-agreement, exactly-once", engine=EPAXOS)
 def slow_command_leader(harness: Harness) -> None:
     """Delay a command leader's messages, so that recovery starts while it is still running."""
     cluster = harness.start_cluster(5, overrides={"recovery_timeout_ms": 80, "retransmit_timeout_ms": 60})
@@ -406,19 +408,19 @@ def _thrifty_peer_down(harness: Harness, nodes: int) -> None:
     cluster.finish()
 
 
-@scenario(59, "thrifty-peer-down", "LIV", engine=EPAXOS)
+@scenario(59, "thrifty-peer-down", "liveness", engine=EPAXOS)
 def thrifty_peer_down(harness: Harness) -> None:
     """Power off or pause a member of the thrifty quorum in a five-replica cluster."""
     _thrifty_peer_down(harness, 5)
 
 
-@scenario(59, "thrifty-peer-down-7", "LIV", engine=EPAXOS)
+@scenario(59, "thrifty-peer-down-7", "liveness", engine=EPAXOS)
 def thrifty_peer_down_7(harness: Harness) -> None:
     """Power off or pause a member of the thrifty quorum in a seven-replica cluster."""
     _thrifty_peer_down(harness, 7)
 
 
-@scenario(60, "recovered-as-noop", "XO after a reproposal", engine=EPAXOS)
+@scenario(60, "recovered-as-noop", "exactly-once after a reproposal", engine=EPAXOS)
 def recovered_as_noop(harness: Harness) -> None:
     """Resume a command leader whose instance was recovered as a no-op, so that it must repropose the command."""
     cluster = harness.start_cluster(5, overrides={"recovery_timeout_ms": 80, "thrifty": False})
@@ -456,7 +458,7 @@ def recovered_as_noop(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(61, "recovery-circle", "LIV", engine=EPAXOS)
+@scenario(61, "recovery-cycle", "liveness", engine=EPAXOS)
 def recovery_cycle(harness: Harness) -> None:
     """Kill two command leaders whose interfering instances do not depend on each other."""
     cluster = harness.start_cluster(5, overrides={"thrifty": False})
@@ -484,7 +486,7 @@ def recovery_cycle(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(62, "endless-chain", "continuous progress, MEM", COMPACTING_LIMITS, engine=EPAXOS)
+@scenario(62, "endless-chain", "continuous progress, bounded-memory", COMPACTING_LIMITS, engine=EPAXOS)
 def endless_chain(harness: Harness) -> None:
     """Saturate all replicas with writes to one key, which builds a continuous dependency chain."""
     cluster = harness.start_cluster(5, snapshot_interval_slots=100)
@@ -499,7 +501,7 @@ def endless_chain(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(63, "tie-in-component", "EX", engine=EPAXOS)
+@scenario(63, "tie-in-component", "execution-order", engine=EPAXOS)
 def tie_in_component(harness: Harness) -> None:
     """Reorder messages until mutually dependent instances have the same seq."""
     cluster = harness.start_cluster(5, overrides={"thrifty": False})
@@ -532,7 +534,7 @@ def _has_tie(invariants: EPaxosInvariants) -> bool:
     )
 
 
-@scenario(64, "read-held-commits", "LIN", engine=EPAXOS)
+@scenario(64, "read-held-commits", "linearizability", engine=EPAXOS)
 def read_held_commits(harness: Harness) -> None:
     """Delay one replica's Commits by ten seconds while clients of the other replicas read its writes."""
     cluster = harness.start_cluster(3)
@@ -554,7 +556,7 @@ def read_held_commits(harness: Harness) -> None:
     _check_linearizable(cluster)
 
 
-@scenario(65, "owner-restart-slot", "no instance is used twice", engine=EPAXOS)
+@scenario(65, "command-leader-restart", "no instance is used twice", engine=EPAXOS)
 def command_leader_restart(harness: Harness) -> None:
     """Crash command leaders just after they send a PreAccept, and restart them quickly."""
     cluster = harness.start_cluster(3)
@@ -584,7 +586,7 @@ def command_leader_restart(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(66, "forgotten-preaccept", "EV", engine=EPAXOS)
+@scenario(66, "forgotten-preaccept", "dependency-visibility", engine=EPAXOS)
 def unsynced_preaccept(harness: Harness) -> None:
     """Cut power to replicas between receiving a PreAccept and persisting it."""
     cluster = harness.start_cluster(5, overrides={"thrifty": harness.rng.random() < 0.5})
@@ -614,7 +616,7 @@ def unsynced_preaccept(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(67, "n7-fast-quorum", "four of seven replicas are not a fast quorum; EA", engine=EPAXOS)
+@scenario(67, "n7-fast-quorum", "four of seven replicas are not a fast quorum; instance-agreement", engine=EPAXOS)
 def n7_fast_quorum(harness: Harness) -> None:
     """Give a command leader four matching pre-accepts out of seven, including its own, and then kill it."""
     cluster = harness.start_cluster(7, overrides={"thrifty": False, "retransmit_timeout_ms": 400})
@@ -647,7 +649,7 @@ def n7_fast_quorum(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(68, "collected-instance", "EA, a snapshot is installed", COMPACTING_LIMITS, engine=EPAXOS)
+@scenario(68, "compacted-instance", "instance-agreement, a snapshot is installed", COMPACTING_LIMITS, engine=EPAXOS)
 def compacted_instance(harness: Harness) -> None:
     """Reconnect a replica after its peers have compacted the instances that it missed."""
     cluster = harness.start_cluster(5, snapshot_interval_slots=30)

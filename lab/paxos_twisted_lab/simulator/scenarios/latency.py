@@ -32,12 +32,12 @@ class RequestTiming(NamedTuple):
 
     client: int
     call: int
-    end_position: int
+    end: int
 
     @property
     def latency(self) -> int:
         """The time from the first attempt to the reply."""
-        return self.end_position - self.call
+        return self.end - self.call
 
 
 class CrashMeasurement(NamedTuple):
@@ -76,14 +76,14 @@ def _measure_crash(harness: Harness, profile: WorkloadProfile, *, resets_connect
         cluster.cut_power(failed_node)
     recovered_ms = _watch_recovery(cluster, failed_node)
     requests = [
-        RequestTiming(client.index, operation.call // 10**6, operation.end_position // 10**6)
+        RequestTiming(client.index, operation.call // 10**6, operation.end // 10**6)
         for client, node in zip(clients, cluster.ids, strict=True)
         if node != failed_node
         for operation in cluster.history.operations
-        if operation.client == client.client and operation.end_position is not None
+        if operation.client == client.client and operation.end is not None
     ]
-    requests_after = [request for request in requests if request.end_position > crashed_ms]
-    requests_before = [request for request in requests if request.end_position <= crashed_ms]
+    requests_after = [request for request in requests if request.end > crashed_ms]
+    requests_before = [request for request in requests if request.end <= crashed_ms]
     harness.check(len(requests_after) > len(requests_before) > 0, "the other replicas keep serving")
     cluster.finish()
     return CrashMeasurement(
@@ -114,7 +114,8 @@ def crash_elsewhere(harness: Harness) -> None:
         if request.call > crash.crashed_ms + ROUND_TRIP_MS // 2 + SLACK_MS
     )
     harness.add_note(
-        f"round trip {ROUND_TRIP_MS} ms; latency before {crash.baseline_ms}, across the crash {peak_ms}, later {steady_ms}"
+        f"round trip {ROUND_TRIP_MS} ms; latency before {crash.baseline_ms}, across the crash {peak_ms}, "
+        f"later {steady_ms}"
     )
     harness.check(
         peak_ms <= crash.baseline_ms + ROUND_TRIP_MS + SLACK_MS,
@@ -130,11 +131,11 @@ def crash_elsewhere_hot(harness: Harness) -> None:
     recovery_ms = crash.recovered_ms - crash.crashed_ms
     peak_ms = max(request.latency for request in crash.requests_after)
     excess_ms = max(
-        request.end_position - max(request.call + crash.baseline_ms, crash.recovered_ms)
-        for request in crash.requests_after
+        request.end - max(request.call + crash.baseline_ms, crash.recovered_ms) for request in crash.requests_after
     )
     harness.add_note(
-        f"round trip {ROUND_TRIP_MS} ms; latency before {crash.baseline_ms}, recovery {recovery_ms}, across the crash {peak_ms}, "
+        f"round trip {ROUND_TRIP_MS} ms; latency before {crash.baseline_ms}, recovery {recovery_ms}, "
+        f"across the crash {peak_ms}, "
         f"at most {max(excess_ms, 0)} beyond the recovery"
     )
     harness.check(
@@ -147,7 +148,7 @@ def crash_elsewhere_hot(harness: Harness) -> None:
     )
 
 
-@scenario(59, "at most one timeout", "one time-out, once", engine="epaxos")
+@scenario(59, "power-cut-elsewhere", "at most one timeout", engine="epaxos")
 def power_cut_elsewhere(harness: Harness) -> None:
     """Power off a replica without closing its connections. Only the first requests wait for a timeout."""
     crash = _measure_crash(harness, DISJOINT_KEYS, resets_connections=False)
@@ -159,7 +160,8 @@ def power_cut_elsewhere(harness: Harness) -> None:
         if request.call > crash.crashed_ms + timeout_ms + ROUND_TRIP_MS + SLACK_MS
     )
     harness.add_note(
-        f"timeout {timeout_ms} ms; latency before {crash.baseline_ms}, across the power cut {peak_ms}, later {steady_ms}"
+        f"timeout {timeout_ms} ms; latency before {crash.baseline_ms}, across the power cut {peak_ms}, "
+        f"later {steady_ms}"
     )
     harness.check(
         peak_ms <= crash.baseline_ms + timeout_ms + SLACK_MS,

@@ -154,7 +154,7 @@ def maintenance(harness: Harness) -> None:
     harness.add_note(f"membership changes: {cluster.membership.epoch}, backups verified: {nemesis.backups_verified}")
 
 
-@scenario(32, "shrink-and-grow", "AGR, DUR, LIV")
+@scenario(32, "shrink-and-grow", "agreement, durability, liveness")
 def shrink_and_grow(harness: Harness) -> None:
     """Shrink from five members to three and grow back. After each step, cut power and restart a bare majority."""
     cluster = harness.start_cluster(5)
@@ -175,7 +175,7 @@ def shrink_and_grow(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(33, "first-leader-falls", "AGR, ONE")
+@scenario(33, "initial-leader-crash", "agreement, uniqueness")
 def initial_leader_crash(harness: Harness) -> None:
     """Cut power to a new epoch's initial leader before its first proposal is durable."""
     cluster = harness.start_cluster(3)
@@ -194,7 +194,7 @@ def initial_leader_crash(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(36, "same-id-other-disk", "AGR, DUR")
+@scenario(36, "same-id-other-disk", "agreement, durability")
 def same_id_other_disk(harness: Harness) -> None:
     """Replace a member's disk in a new epoch. The reconfiguration names its node ID, but not the new storage ID."""
     cluster = harness.start_cluster(3)
@@ -211,10 +211,12 @@ def same_id_other_disk(harness: Harness) -> None:
 
 
 for engine in ("multipaxos", "epaxos", "primary-backup"):
-    scenario(33, f"lost-disk-replaced-{engine}", "AGR, DUR", engine=engine)(lost_disk_replaced)
-    scenario(33, f"learner-joins-{engine}", "AGR, EQ", engine=engine)(learner_joins)
-    scenario(34, f"two-operators-{engine}", "AGR", engine=engine)(two_operators)
-    scenario(34, f"members-change-{engine}", "AGR, DUR", engine=engine)(members_change_under_faults)
-    scenario(35, f"leavers-erased-{engine}", "DUR, LIV", engine=engine)(removed_members_erased)
-    scenario(34, f"versions-change-{engine}", "AGR, DUR, EQ", engine=engine)(versions_change_under_faults)
-    scenario(34, f"a-life-{engine}", "AGR, DUR, EQ", engine=engine)(maintenance)
+    scenario(33, f"lost-disk-replaced-{engine}", "agreement, durability", engine=engine)(lost_disk_replaced)
+    scenario(33, f"learner-joins-{engine}", "agreement, state-equality", engine=engine)(learner_joins)
+    scenario(34, f"two-operators-{engine}", "agreement", engine=engine)(two_operators)
+    scenario(34, f"members-change-{engine}", "agreement, durability", engine=engine)(members_change_under_faults)
+    scenario(35, f"removed-members-erased-{engine}", "durability, liveness", engine=engine)(removed_members_erased)
+    scenario(34, f"versions-change-{engine}", "agreement, durability, state-equality", engine=engine)(
+        versions_change_under_faults
+    )
+    scenario(34, f"maintenance-{engine}", "agreement, durability, state-equality", engine=engine)(maintenance)

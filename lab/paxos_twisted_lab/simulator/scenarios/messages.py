@@ -10,7 +10,7 @@ from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Harness, scenario
 
 
-@scenario(17, "duplicates", "XO, AGR")
+@scenario(17, "duplicates", "exactly-once, agreement")
 def duplicates(harness: Harness) -> None:
     """Duplicate every message, delaying the copy by up to 1.5 seconds."""
     cluster = harness.start_cluster(3)
@@ -26,7 +26,7 @@ def duplicates(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(18, "reorder", "AGR")
+@scenario(18, "reorder", "agreement")
 def reorder(harness: Harness) -> None:
     """Delay Accepts so that later messages overtake them, and Promises until after their round has ended."""
     cluster = harness.start_cluster(3)
@@ -42,7 +42,7 @@ def reorder(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(19, "loss-20", "LIV under loss")
+@scenario(19, "loss-20", "liveness under loss")
 def loss_20(harness: Harness) -> None:
     """Drop 20% of all messages."""
     cluster = harness.start_cluster(5)
@@ -52,7 +52,7 @@ def loss_20(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(20, "late-old-accept", "AGR")
+@scenario(20, "late-old-accept", "agreement")
 def late_old_accept(harness: Harness) -> None:
     """Deliver a deposed leader's Accepts after other values were decided in their slots."""
     cluster = harness.start_cluster(5)
@@ -112,7 +112,7 @@ def mixed_round_learns(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(22, "decided-again", "ADU, XO")
+@scenario(22, "decided-again", "apply-order, exactly-once")
 def decided_again(harness: Harness) -> None:
     """Hide decisions from the followers, so that the next leader decides the same slots again."""
     cluster = harness.start_cluster(3)
@@ -139,7 +139,7 @@ def decided_again(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(23, "same-command-two-slots", "XO")
+@scenario(23, "same-command-two-slots", "exactly-once")
 def same_command_two_slots(harness: Harness) -> None:
     """Make clients retry at a new leader that has also recovered their original proposals."""
     cluster = harness.start_cluster(3)

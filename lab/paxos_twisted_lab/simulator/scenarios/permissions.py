@@ -21,7 +21,7 @@ def permissions_change(harness: Harness) -> None:
 
     def change_random_user() -> None:
         if cluster.scheduler.now_ms < end_ms:
-            kind = rng.choice(("set", "set", "set", "remove", "log-out"))
+            kind = rng.choice(("set", "set", "set", "delete", "revoke"))
             cluster.operator.change_users(
                 kind, rng.choice(USER_NAMES), tuple(rng.sample(PERMISSIONS, rng.randrange(3)))
             )
@@ -52,7 +52,7 @@ def quota_exceeded(harness: Harness) -> None:
         cluster.operator.change_users("set", name, ("all",))
     cluster.run(500)
     for name in USER_NAMES:
-        cluster.operator.change_users("limit", name, bytes_max=harness.rng.randrange(300, 1500))
+        cluster.operator.change_users("quota", name, quota_bytes=harness.rng.randrange(300, 1500))
         cluster.add_clients(2, profile, name=name)
     mix = dict.fromkeys(FaultMix.__struct_fields__, 0.0) | {"kill": 2.0, "partition": 1.0, "pause": 1.0}
     Nemesis(cluster, FaultMix(**mix), cluster.make_rng("nemesis"), 400, cluster.scheduler.now_ms + 1000)
@@ -63,6 +63,8 @@ def quota_exceeded(harness: Harness) -> None:
 
 for engine in ("multipaxos", "epaxos", "primary-backup"):
     limits = make_reduced_limits(log_retention_slots=0, chunk_bytes=100, truncate_rows=4)
-    scenario(35, f"rights-change-{engine}", "XO, EQ", limits, engine=engine)(permissions_change)
+    scenario(35, f"permissions-change-{engine}", "exactly-once, state-equality", limits, engine=engine)(
+        permissions_change
+    )
     if engine == "epaxos":  # With a totally ordered log, quota accounting does not depend on faults.
-        scenario(35, "room-runs-out", "EQ", limits, engine=engine)(quota_exceeded)
+        scenario(35, "quota-exceeded", "state-equality", limits, engine=engine)(quota_exceeded)

@@ -33,7 +33,7 @@ def _wait_for_full_view(cluster: SimCluster) -> NodeId:
     return cluster.wait_for_leader()
 
 
-@scenario(69, "primary-dies-acked", "DUR, LIN", engine=PRIMARY_BACKUP, application="auction")
+@scenario(69, "primary-dies-acked", "durability, linearizability", engine=PRIMARY_BACKUP, application="auction")
 def primary_dies_acked(harness: Harness) -> None:
     """Repeatedly crash the primary just after it replies to a client."""
     cluster = harness.start_cluster(3)
@@ -50,7 +50,7 @@ def primary_dies_acked(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(33, "first-primary-falls", "AGR, ONE", engine=PRIMARY_BACKUP)
+@scenario(33, "initial-primary-crash", "agreement, uniqueness", engine=PRIMARY_BACKUP)
 def initial_primary_crash(harness: Harness) -> None:
     """Cut power to a new epoch's initial primary, and restart a node that missed the reconfiguration."""
     cluster = harness.start_cluster(3)
@@ -74,7 +74,7 @@ def initial_primary_crash(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(70, "primary-dies-sending", "one primary, EQ afterwards", engine=PRIMARY_BACKUP)
+@scenario(70, "primary-dies-sending", "one primary, state-equality afterwards", engine=PRIMARY_BACKUP)
 def primary_dies_sending(harness: Harness) -> None:
     """Kill the primary when only one of its two backups has its latest updates."""
     cluster = harness.start_cluster(3)
@@ -107,7 +107,7 @@ def _drop_updates(cluster: SimCluster, primary: NodeId, backup: NodeId) -> None:
     cluster.run_until(lambda: sent_count >= 4, 3000, "the primary sends updates")
 
 
-@scenario(70, "primary-dies-queueing", "one primary, EQ afterwards", engine=PRIMARY_BACKUP)
+@scenario(70, "primary-dies-queueing", "one primary, state-equality afterwards", engine=PRIMARY_BACKUP)
 def primary_dies_queueing(harness: Harness) -> None:
     """Kill a new primary when only one peer has received its view, which includes the order of succession."""
     cluster = harness.start_cluster(5)
@@ -200,7 +200,7 @@ def pb_split(harness: Harness) -> None:
     cluster.run(1500)
     harness.check(all(map(describe_successful_bids, sides)), "both sides accept bids")
     split = get_invariants(cluster).split_brain_error
-    harness.check(split.startswith("AGR"), f"the two logs diverge: {split}")
+    harness.check(split.startswith("agreement"), f"the two logs diverge: {split}")
     harness.add_note(f"node {old_primary}, the partitioned primary, accepts bids from the clients on its side:")
     harness.notes.extend(describe_successful_bids(sides[0])[:4])
     harness.add_note("the other nodes suspect it, and a second primary also accepts bids:")
@@ -242,7 +242,7 @@ def primary_dies_joining(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(69, "primary-loses-disk", "DUR, LIV", engine=PRIMARY_BACKUP)
+@scenario(69, "primary-loses-disk", "durability, liveness", engine=PRIMARY_BACKUP)
 def primary_loses_disk(harness: Harness) -> None:
     """Kill the only backup while the third node is catching up, then erase the primary's disk."""
     cluster = harness.start_cluster(3)
@@ -297,7 +297,9 @@ def pb_false_suspicion(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(73, "bid-retry", "XO, the retry returns the original result", engine=PRIMARY_BACKUP, application="auction")
+@scenario(
+    73, "bid-retry", "exactly-once, the retry returns the original result", engine=PRIMARY_BACKUP, application="auction"
+)
 def bid_retry(harness: Harness) -> None:
     """Lose the reply to an applied request and kill the primary, so that the client retries."""
     cluster = harness.start_cluster(3)

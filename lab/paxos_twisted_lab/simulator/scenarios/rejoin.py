@@ -70,7 +70,8 @@ def _catch_up_under_load(harness: Harness) -> None:
     )
     harness.check(cluster.invariants.view(lagging).installs > 0, "the node installs a snapshot")
     harness.add_note(
-        f"node {lagging} caught up in {elapsed_ms} ms, during which {cluster.count_replies() - before} requests succeeded"
+        f"node {lagging} caught up in {elapsed_ms} ms, during which {cluster.count_replies() - before} "
+        "requests succeeded"
     )
     cluster.finish()
 
@@ -106,5 +107,7 @@ def _catch_up_for_quorum(harness: Harness) -> None:
 
 
 for name in ADAPTERS:
-    scenario(79, f"{name}-arrives", "LIV, MEM", TIGHT_LIMITS, engine=name)(_catch_up_under_load)
-    scenario(79, f"{name}-is-needed", "LIV, MEM", TIGHT_LIMITS, engine=name)(_catch_up_for_quorum)
+    scenario(79, f"{name}-catch-up", "liveness, bounded-memory", TIGHT_LIMITS, engine=name)(_catch_up_under_load)
+    scenario(79, f"{name}-catch-up-for-quorum", "liveness, bounded-memory", TIGHT_LIMITS, engine=name)(
+        _catch_up_for_quorum
+    )

@@ -35,7 +35,7 @@ def _count_installs(cluster: SimCluster, node: NodeId) -> int:
     return cluster.invariants.view(node).installs
 
 
-@scenario(25, "session-in-snapshot", "XO", COMPACTING_LIMITS)
+@scenario(25, "session-in-snapshot", "exactly-once", COMPACTING_LIMITS)
 def session_in_snapshot(harness: Harness) -> None:
     """Retry a request on a node that received its session table in a snapshot."""
     cluster = harness.start_cluster(3, snapshot_interval_slots=10)
@@ -61,7 +61,7 @@ def session_in_snapshot(harness: Harness) -> None:
     harness.check(client.is_done and client.reply_count == 1, "the client's request succeeds")
 
 
-@scenario(26, "expired-session", "all replicas reject the retry", make_reduced_limits(shard_count=2))
+@scenario(26, "expired-session", "all replicas reject the retry", make_reduced_limits(shards=2))
 def expired_session(harness: Harness) -> None:
     """Retry a request after its session has expired."""
     cluster = harness.start_cluster(3, session_ttl_slots=30)
@@ -91,7 +91,7 @@ def expired_session(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(27, "laggard-log", "LIV")
+@scenario(27, "laggard-log", "liveness")
 def catch_up_from_log(harness: Harness) -> None:
     """Isolate a follower for 500 requests while its peers retain their logs."""
     cluster = harness.start_cluster(5)
@@ -103,7 +103,7 @@ def catch_up_from_log(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(28, "laggard-snapshot", "EQ, LIV", COMPACTING_LIMITS)
+@scenario(28, "laggard-snapshot", "state-equality, liveness", COMPACTING_LIMITS)
 def catch_up_from_snapshot(harness: Harness) -> None:
     """Isolate a follower until the slots that it missed are compacted."""
     cluster = harness.start_cluster(5, snapshot_interval_slots=40)
@@ -115,7 +115,7 @@ def catch_up_from_snapshot(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(29, "truncated-promise", "AGR, the candidate catches up first", COMPACTING_LIMITS)
+@scenario(29, "truncated-promise", "agreement, the candidate catches up first", COMPACTING_LIMITS)
 def truncated_promise(harness: Harness) -> None:
     """Allow only a lagging node to campaign, after its peers have compacted the slots that it missed."""
     cluster = harness.start_cluster(3, snapshot_interval_slots=20)
@@ -135,7 +135,7 @@ def truncated_promise(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(29, "AGR, a lagging candidate is not elected", "AGR, it does not lead", COMPACTING_LIMITS)
+@scenario(29, "truncated-promise-starved", "agreement, a lagging candidate is not elected", COMPACTING_LIMITS)
 def truncated_promise_starved(harness: Harness) -> None:
     """Block catch-up for the only candidate. Promises from compacted logs alone must not elect it."""
     cluster = harness.start_cluster(3, snapshot_interval_slots=20)
@@ -157,7 +157,7 @@ def truncated_promise_starved(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(30, "snapshot-cut", "EQ, installation is atomic", COMPACTING_LIMITS)
+@scenario(30, "snapshot-cut", "state-equality, installation is atomic", COMPACTING_LIMITS)
 def snapshot_cut(harness: Harness) -> None:
     """Drop some snapshot chunks, corrupt one, and interrupt the transfer."""
     cluster = harness.start_cluster(3, snapshot_interval_slots=30)
@@ -189,7 +189,7 @@ def snapshot_cut(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(30, "snapshot-giver-dies", "LIV", COMPACTING_LIMITS)
+@scenario(30, "snapshot-source-crash", "liveness", COMPACTING_LIMITS)
 def snapshot_source_crash(harness: Harness) -> None:
     """Kill the source of a snapshot transfer. The receiver must switch promptly to another peer."""
     cluster = harness.start_cluster(3, snapshot_interval_slots=30)
@@ -212,7 +212,7 @@ def snapshot_source_crash(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(31, "crash-in-install", "PRO, ADU", COMPACTING_LIMITS)
+@scenario(31, "crash-in-install", "promise-integrity, apply-order", COMPACTING_LIMITS)
 def crash_in_install(harness: Harness) -> None:
     """Cut power at random points during a snapshot installation."""
     cluster = harness.start_cluster(3, snapshot_interval_slots=20)

@@ -12,7 +12,7 @@ def _check_no_progress(harness: Harness, cluster: SimCluster, text: str) -> None
     harness.check(cluster.count_replies() == reply_count, text)
 
 
-@scenario(75, "no request succeeds, AGR", "no answer, AGR")
+@scenario(75, "two-lost-disks", "no request succeeds, agreement")
 def two_lost_disks(harness: Harness) -> None:
     """Reinitialize two of three nodes with empty disks, and run them without and then with the third node."""
     cluster = harness.start_cluster(3)
@@ -52,7 +52,7 @@ def _roll_back_disk(harness: Harness, *, keep_file_id: bool) -> tuple[SimCluster
     return cluster, isolated, witness, rolled_back
 
 
-@scenario(76, "copy-and-who-was-away", "no progress until the witness returns, AGR")
+@scenario(76, "stale-copy-without-witness", "no progress until the witness returns, agreement")
 def stale_copy_without_witness(harness: Harness) -> None:
     """Start a node from an old copy while the only running peer is unable to detect the rollback."""
     cluster, isolated, witness, rolled_back = _roll_back_disk(harness, keep_file_id=False)
@@ -66,7 +66,7 @@ def stale_copy_without_witness(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(77, "refused-for-good", "no progress without the witness, AGR")
+@scenario(77, "fencing-survives-restart", "no progress without the witness, agreement")
 def fencing_survives_restart(harness: Harness) -> None:
     """Fence a node after a block-level rollback, then restart it while the witness is down."""
     cluster, isolated, witness, rolled_back = _roll_back_disk(harness, keep_file_id=True)
@@ -83,7 +83,7 @@ def fencing_survives_restart(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(78, "lost-while-beginning", "AGR")
+@scenario(78, "disk-loss-during-bootstrap", "agreement")
 def disk_loss_during_bootstrap(harness: Harness) -> None:
     """Lose disks during bootstrap. The cluster may fail to bootstrap, but must not do so twice."""
     cluster = harness.start_cluster(3, wait=False)
@@ -103,7 +103,7 @@ def disk_loss_during_bootstrap(harness: Harness) -> None:
         cluster.rejoin(isolated)
 
 
-@scenario(79, "young-copy", "the copy is rejected, AGR")
+@scenario(79, "recent-copy", "the copy is rejected, agreement")
 def recent_copy(harness: Harness) -> None:
     """Restore a copy from just before a total power loss, when no peer has persisted the node's later progress."""
     cluster = harness.start_cluster(3)
@@ -127,7 +127,7 @@ def recent_copy(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(80, "lost-after-change", "the nodes are fenced and readmitted, LIV")
+@scenario(80, "lost-after-change", "the nodes are fenced and readmitted, liveness")
 def disk_loss_after_reconfiguration(harness: Harness) -> None:
     """Lose two disks after a membership change.
 

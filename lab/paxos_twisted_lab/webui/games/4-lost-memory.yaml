@@ -6,7 +6,7 @@ text:
     You control the network: each message waits until you deliver or drop it.
 cluster: {manual_delivery: true, client_failover: false}
 actions: [request, kill, pause]
-rule: restart-forgets-votes
+rule: restart-loses-votes
 tasks:
   - instruction: >-
       Violate agreement: get a second deposit proposed for a slot whose value is already chosen.
