@@ -93,7 +93,7 @@ class PrimaryBackupSection(msgspec.Struct, frozen=True, kw_only=True, forbid_unk
 
     mode: Annotated[
         Literal["safe", "no-partitions"],
-        "`no-partitions` changes views without a quorum; see the [warning](engines.md#mode-no-partitions).",
+        "`no-partitions` changes views without a quorum; see the [warning](engines.md#no-partitions-mode).",
     ] = "safe"
 
 
@@ -224,7 +224,7 @@ def section_keys(section: type[msgspec.Struct]) -> dict[str, KeySpec]:
 
 def settings_field(name: str, key: KeySpec) -> str:
     """Return the name of the engine settings field that stores a section's key."""
-    return _DETECTOR_FIELDS.get(name, f"{name}_ms") if key.kind is Duration else name
+    return _DETECTOR_FIELDS.get(name, f"{name}_ms") if key.value_type is Duration else name
 
 
 def _split_annotated(value_type: Any) -> tuple[Any, ...]:

@@ -245,7 +245,7 @@ def test_certificate_of_non_member_can_be_revoked(cluster: LocalCluster) -> None
     attacker = {"PAXOS_IDENTITY": str(cluster.config.cert_dir / "node-4.crt")}
     user_command = "paxosctl", "-c", cluster.config_path, "user"
     assert run(*user_command, "list", env=attacker).returncode == 0
-    assert "node 2 is a member" in run(*user_command, "revoke-credentials", "node-2").stderr
+    assert "node 2 is still a member" in run(*user_command, "revoke-credentials", "node-2").stderr
     check_output(*user_command, "revoke-credentials", "node-4")
     wait_for_convergence(cluster)
     for args in (*user_command, "list"), ("bankclient", "-c", cluster.config_path, "withdraw", 17, 1):

@@ -22,7 +22,7 @@ STEPS: Final = (
     ("ann bids 200", "--id ann bid 200", "success"),
     ("bob queries the result", "--id bob status", "highest bid 200 by ann"),
     ("the operator closes the auction", "close", "finished"),
-    ("bob bids 300, too late", "--id bob bid 300", "over"),
+    ("bob bids 300, too late", "--id bob bid 300", "is closed"),
     ("ann queries the result", "--id ann status", "won by ann with 200 - you have won"),
 )
 """`(description, auctionclient arguments or fault name, expected output substring)` for each step."""

@@ -150,9 +150,7 @@ def _build_events(
     for call in highlighted:
         events.append((call.start_ns, node_ids[call.node], "call", format_request(call)))
         if call.end_ns is not None:
-            events.append(
-                (call.end_ns, node_ids[call.node], "answer", f"c{call.client} receives: {format_reply(call)}")
-            )
+            events.append((call.end_ns, node_ids[call.node], "reply", f"c{call.client} receives: {format_reply(call)}"))
     return [
         RecordedEvent((time_ns - begin_ns) // 1_000_000, node, kind, text)
         for time_ns, node, kind, text in sorted(events)
