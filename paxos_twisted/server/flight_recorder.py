@@ -53,13 +53,13 @@ SAMPLED_CLIENTS: Final = 8
 """Approximate number of clients to record. Those with the lowest IDs are chosen, so all nodes agree."""
 
 PEER_EVENT_TEMPLATES: Final = {
-    "link_refused": ("fault", "Node {node} is down."),
-    "suspected": ("lost", ""),
-    "silent": ("fault", "Node {node} is unresponsive."),
-    "restored": ("return", "Node {node} is reachable again."),
-    "started": ("return", "Node {node} started."),
+    "link_refused": ("fault", "Node {node} is down.", "down"),
+    "suspected": ("lost", "", ""),
+    "silent": ("fault", "Node {node} is unresponsive.", "unresponsive"),
+    "restored": ("recovery", "Node {node} is reachable again.", "reachable"),
+    "started": ("recovery", "Node {node} started.", "started"),
 }
-"""UI event kind and message template by event name. The text does not depend on the reporting node.
+"""UI event kind, message template and node status by event name. The text does not depend on the reporting node.
 
 A lost connection has no text. The UI uses it as the time of the crash if it cannot reach that node either.
 """
@@ -225,7 +225,7 @@ class FlightRecorder:
         return RecordingSegment(
             node=self._node,
             start=(start_ns + wall_offset_ns) // 1000,
-            end_position=(end_ns + wall_offset_ns) // 1000,
+            end=(end_ns + wall_offset_ns) // 1000,
             kinds=[get_message_kind(kind) for kind in kinds],
             messages=messages,
             roles=self._role_timeline(node_events, start, end),
@@ -279,11 +279,12 @@ class FlightRecorder:
         if name in REDUNDANT_EVENTS and not (name == "leader" and node_event.peer == self._node):
             return None
         node, kind, text = int(self._node), name, f"Node {self._node} {describe_event(node_event, self._node)}."
+        status = ""
         if name in PEER_EVENT_TEMPLATES:
             node = node_event.peer or node
-            kind, text = PEER_EVENT_TEMPLATES[name]
+            kind, text, status = PEER_EVENT_TEMPLATES[name]
             text = text.format(node=node)
-        return RecordedEvent((node_event.time_ns - origin_ns) // 1000, node, kind, text)
+        return RecordedEvent((node_event.time_ns - origin_ns) // 1000, node, kind, text, status)
 
 
 def _entries_since(start_ns: int, entries: deque[Any]) -> list[Any]:

@@ -83,7 +83,7 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
                 f"the cluster was force-recovered without node {excluded_node} ({recovered_at}); to add it back, run "
                 "`paxosctl member apply`"
             )
-            return HandshakeRejected("epoch" if excluded_node == self.node else "rescue", detail)
+            return HandshakeRejected("epoch" if excluded_node == self.node else "forced-recovery", detail)
         if hello.epoch != self.epoch:
             epochs = f"node {self.node} is in epoch {self.epoch}, node {hello.sender} is in epoch {hello.epoch}"
             return HandshakeRejected("epoch", f"membership epoch mismatch: {epochs}; the lagging node will catch up")

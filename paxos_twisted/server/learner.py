@@ -39,7 +39,7 @@ MIN_CHUNKS_PER_BATCH: Final = 16
 """Minimum number of snapshot chunks to produce between polls. Batches grow with the write rate."""
 
 LOG_BUDGET_FACTOR: Final = 3
-"""A learner discards its snapshot once the commands after it exceed this multiple of `Limits.log_kept_bytes`."""
+"""A learner discards its snapshot once the commands after it exceed this multiple of `Limits.log_retention_bytes`."""
 
 log = Logger()
 
@@ -267,7 +267,7 @@ def fetch_log_segment(api: AdminClient, position: LogPosition, learner: NodeId =
 
     Raises:
         NodeError: The request failed.
-        PassageError: The response is corrupt.
+        SegmentError: The response is corrupt.
     """
     log_name, slot = position
     with api.post_streaming("archive", {"log": log_name, "slot": slot, "learner": learner, "wait": False}) as response:

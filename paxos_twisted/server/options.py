@@ -55,8 +55,8 @@ class Options(usage.Options):
     """Command-line options of a node. Parsing sets `config`, `node_id` and `runtime_options`."""
 
     longdesc = (
-        "Run one node of a cluster. Generate a configuration with `paxosctl config make --out cluster.yml`, then start "
-        "each new node with --node-id and --first-start. Options for twistd (-n, --pidfile, --logfile) go before "
+        "Run one node of a cluster. Generate a configuration with `paxosctl config generate --out cluster.yml`, then "
+        "start each new node with --node-id and --init. Options for twistd (-n, --pidfile, --logfile) go before "
         "`paxosnode`, and each daemon needs its own PID file and log file. See docs/operations.md for a three-node "
         "example."
     )
@@ -69,10 +69,15 @@ class Options(usage.Options):
         ["data-dir", "d", None, "Override the configured data directory."],
         ["listen", None, None, "Bind to this host:port. Peers and clients still connect to the configured address."],
         ["http", None, None, "Override the configured HTTP listen address."],
-        ["service", None, None, "Additional host:port on which to accept clients while this node is the leader."],
-        ["on-lead", None, None, "Shell command to run when this node becomes the leader."],
-        ["on-follow", None, None, "Shell command to run at startup and when this node loses leadership."],
-        ["answer-delay", None, None, "Testing: delay the reply to each auction bid, e.g. 100ms."],
+        [
+            "service-address",
+            None,
+            None,
+            "Additional host:port on which to accept clients while this node is the leader.",
+        ],
+        ["on-promote", None, None, "Shell command to run when this node becomes the leader."],
+        ["on-demote", None, None, "Shell command to run at startup and when this node loses leadership."],
+        ["reply-delay", None, None, "Testing: delay the reply to each auction bid, e.g. 100ms."],
         ["applied-log", None, None, "Testing: write every applied command to this file as JSON lines."],
         ["loss", None, None, "Testing: drop this fraction of peer messages, e.g. 0.05."],
         ["skip-slots", None, None, "Testing: slots for the first leader of a new cluster to skip, e.g. 1,2,3."],
@@ -80,9 +85,9 @@ class Options(usage.Options):
     ]
     optFlags: ClassVar[list[list[Any]]] = [
         ["check", None, "Validate the configuration, print it with all defaults, and exit."],
-        ["first-start", None, "Initialize the data directory of a new node. Omit when restarting."],
+        ["init", None, "Initialize the data directory of a new node. Omit when restarting."],
         [
-            "newest-copy",
+            "unsafe-trust-copy",
             None,
             "Start from a copied or moved data directory without confirmation from all peers. Acknowledged writes can "
             "be lost if a newer copy exists.",
@@ -153,7 +158,7 @@ class Options(usage.Options):
         if path is None:
             raise usage.UsageError(
                 f"{CONFIG_NOT_FOUND}\n"
-                "Pass --config FILE, set PAXOS_CONFIG, or create one: paxosctl config make --out cluster.yml"
+                "Pass --config FILE, set PAXOS_CONFIG, or create one: paxosctl config generate --out cluster.yml"
             )
         self.node_id = self._parse_node_id(path)
         listen, http = self._parse_address_option("listen"), self._parse_address_option("http")
@@ -218,12 +223,12 @@ class Options(usage.Options):
     def _parse_runtime_options(self) -> RuntimeOptions:
         skip_slots: frozenset[int] = frozenset()
         try:
-            delay_ms = parse_duration(self["answer-delay"]) if self["answer-delay"] else 0
+            delay_ms = parse_duration(self["reply-delay"]) if self["reply-delay"] else 0
             loss = float(self["loss"] or 0)
             if not 0 <= loss < 1:
                 raise ValueError(f"--loss: {self['loss']} must be at least 0 and less than 1; use 0.05 for 5%")
-            if self["on-lead"] and self.config.shared.engine == "epaxos":
-                raise ValueError("--on-lead is not supported by the epaxos engine, which has no leader")
+            if self["on-promote"] and self.config.shared.engine == "epaxos":
+                raise ValueError("--on-promote is not supported by the epaxos engine, which has no leader")
             if self["skip-slots"]:
                 skip_slots = parse_slots(self["skip-slots"])
                 if self.node_id is not None:
@@ -231,13 +236,13 @@ class Options(usage.Options):
         except ValueError as error:
             raise usage.UsageError(str(error)) from error
         return RuntimeOptions(
-            service_address=self._parse_address_option("service"),
-            on_promote=self["on-lead"] or "",
-            on_demote=self["on-follow"] or "",
+            service_address=self._parse_address_option("service-address"),
+            on_promote=self["on-promote"] or "",
+            on_demote=self["on-demote"] or "",
             applied_log=Path(self["applied-log"]) if self["applied-log"] else None,
             reply_delay_ms=delay_ms,
             loss=loss,
-            trust_copy=bool(self["newest-copy"]),
+            trust_copy=bool(self["unsafe-trust-copy"]),
             skip_slots=skip_slots,
         )
 
@@ -248,7 +253,7 @@ class Options(usage.Options):
             raise usage.UsageError(f"--{option}: {error}") from error
 
     def _check_data_dir(self, node_id: NodeId) -> None:
-        """Require `--init` if and only if the data directory is empty. [rule 53]
+        """Require `--init` if and only if the data directory is empty [rule 53].
 
         A node that restarts with an empty disk has lost its promises, so this must never happen by accident.
         """
@@ -256,26 +261,26 @@ class Options(usage.Options):
 
         data_dir = self.config.node(node_id).data_dir
         entries = list_contents(data_dir)
-        if not entries and not self["first-start"]:
+        if not entries and not self["init"]:
             raise ConfigError(
                 [
-                    f"{self.config.path}: node {node_id} has no data in {data_dir}. If it is new, add --first-start.",
-                    "If the node has lost its data, add it back to the cluster with paxosctl members set "
-                    "(docs/operations.md#change-the-members).",
+                    f"{self.config.path}: node {node_id} has no data in {data_dir}. If it is new, add --init.",
+                    "If the node has lost its data, add it back to the cluster with paxosctl member apply "
+                    "(docs/operations.md#change-the-membership).",
                 ]
             )
-        if entries and self["first-start"] and DATABASE_FILE not in entries:
+        if entries and self["init"] and DATABASE_FILE not in entries:
             raise ConfigError(
                 [
-                    f"{self.config.path}: cannot use --first-start: {data_dir} is not empty ({', '.join(entries[:5])}) "
+                    f"{self.config.path}: cannot use --init: {data_dir} is not empty ({', '.join(entries[:5])}) "
                     "but has no database. If initialization or `paxosctl restore` was interrupted, empty the directory "
                     "and try again."
                 ]
             )
-        if entries and self["first-start"]:
+        if entries and self["init"]:
             raise ConfigError(
                 [
-                    f"{self.config.path}: cannot use --first-start: node {node_id} has data in {data_dir} "
+                    f"{self.config.path}: cannot use --init: node {node_id} has data in {data_dir} "
                     f"({', '.join(entries[:5])}). Omit the option to restart it."
                 ]
             )
@@ -364,7 +369,7 @@ def makeService(options: Options) -> Service:
             options.config,
             options.node_id,
             reactor=reactor,
-            init=bool(options["first-start"]),
+            init=bool(options["init"]),
             runtime_options=options.runtime_options,
         )
     except (IdentityError, StoreError, OSError, sqlite3.Error) as error:

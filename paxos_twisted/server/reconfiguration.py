@@ -130,7 +130,7 @@ class ReconfigurationService(Service):
             return None
         return self.learner.status
 
-    def prepare_reconfiguration(self, components: NodeComponents, members: tuple[MemberInfo, ...]) -> bool:
+    def prepare(self, components: NodeComponents, members: tuple[MemberInfo, ...]) -> bool:
         """Request a recent snapshot ahead of a membership change, and return whether this node is ready.
 
         A node that has no state yet fetches it from one of `members`.
@@ -210,7 +210,7 @@ class ReconfigurationService(Service):
         driver, state = components.driver, components.driver.state
         last_slot, formats = state.applied, (state.application.format, reconfiguration.format)
         state.finish_epoch(reconfiguration)
-        self.ended_logs = driver.tail.end_position(last_slot, state.applied)
+        self.ended_logs = driver.tail.close_epoch(last_slot, state.applied)
         metadata = self._leave_epoch(components, epoch)
         if (new_metadata := switch_epoch(driver, metadata, formats)) is not None:
             await self._node.switch_epoch(new_metadata)
@@ -244,7 +244,7 @@ class ReconfigurationService(Service):
         member_ids = sorted(member.node for member in epoch.members)
         names = ", ".join(map(str, member_ids))
         log.info("entering epoch {epoch} with members {members}", epoch=epoch.number, members=names)
-        self._node.events.event_log.record("sealed")
+        self._node.events.event_log.record("reconfigured")
         self.leader = epoch.leader
         components.links.stop()
         components.hasher.stop()
@@ -286,7 +286,7 @@ class ReconfigurationService(Service):
                     has_warned = True
                     log.warn("disk is full; the epoch transition needs space for two copies of the state")
                 await deferLater(cast(IReactorTime, node.reactor), POLL_INTERVAL_S)
-            node.application.format = initial_state.format_version
+            node.application.format = initial_state.format
 
         await node.restart_with_new_log(metadata, lambda: Deferred.fromCoroutine(replace_log()))
 
@@ -525,7 +525,7 @@ def _find_newest_epoch(
         return EpochDiscovery(epoch)
     api = apis[NodeId(newest.node)]
     try:
-        with api.post_streaming("backup", {"stale": True, "whole": True}) as response:
+        with api.post_streaming("backup", {"stale": True, "include_engine_state": True}) as response:
             backup = BackupReader(response)
             chunks = list(backup)
     except (NodeError, BackupError) as error:
@@ -560,4 +560,4 @@ def _complete_log_tail(tail: LogTail, missed_segments: Sequence[LogSegment]) -> 
             if run.slot + run.count - 1 > last_slot:
                 tail.add(now_ms - (segment.now_ms - decided_ms), run)
     _, end = missed_segments[-1].end_position
-    return tail.end_position(end, end)
+    return tail.close_epoch(end, end)

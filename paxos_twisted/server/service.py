@@ -577,7 +577,7 @@ class NodeService(MultiService):
 
 
 class _DriverHost:
-    """Adapter that implements the driver's `Shell` interface on a `NodeService`."""
+    """Adapter that implements the `DriverHost` interface on a `NodeService`."""
 
     def __init__(self, node: NodeService) -> None:
         self.flush_soon: Callable[[], None] = node.turn.schedule_flush

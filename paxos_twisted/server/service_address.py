@@ -44,7 +44,7 @@ log = Logger()
 class ServiceAddress(Service):
     """Service that binds the service address and runs hooks as leadership changes.
 
-    Hooks receive `PAXOS_NODE_ID` and `PAXOS_LEADS` (1 or 0) in their environment.
+    Hooks receive `PAXOS_NODE_ID` and `PAXOS_IS_LEADER` (1 or 0) in their environment.
 
     Args:
         clock: The reactor.
@@ -149,7 +149,7 @@ class ServiceAddress(Service):
         if self._running_hook is not None or not self._pending_hooks:
             return
         command = self._pending_hooks.pop()
-        environment = os.environ | {"PAXOS_NODE_ID": str(self._node), "PAXOS_LEADS": str(int(self._was_leader))}
+        environment = os.environ | {"PAXOS_NODE_ID": str(self._node), "PAXOS_IS_LEADER": str(int(self._was_leader))}
         self._running_hook = self._run_command(command, environment)
         self._running_hook.addCallbacks(
             lambda result: _log_hook_result(command, *result),

@@ -24,7 +24,7 @@ def test_archive_survives_node_and_archiver_restarts(tmp_path: Path, engine: str
 
     def restored_balance(until: RecoveryTarget | None = None) -> int:
         state = ArchiveReplayer(read_archive(archive_dir, until)).state
-        amount = state.scan(state.application.op_type(0, 17, 0), 0, int).balance
+        amount = state.read(state.application.op_type(0, 17, 0), 0, int).balance
         assert isinstance(amount, int)
         return amount
 
@@ -60,7 +60,7 @@ def test_archive_survives_node_and_archiver_restarts(tmp_path: Path, engine: str
             deposit(200)
             wait_until_archived(200)
             if has_gap:  # The gap is reported shortly after the new backup appears.
-                cluster.wait_until(lambda: "is missing" in read_output(), 30, "the gap was not reported")
+                cluster.wait_until(lambda: "gap in the archive" in read_output(), 30, "the gap was not reported")
         finally:
             first_archiver.terminate()
             first_output, _ = first_archiver.communicate(timeout=30)
@@ -72,8 +72,8 @@ def test_archive_survives_node_and_archiver_restarts(tmp_path: Path, engine: str
             second_archiver.kill()
             second_output, _ = second_archiver.communicate()
         assert restored_balance(RecoveryTarget(None, last_segment.wall_time_ms)) == 100
-        assert has_gap is ("is missing" in first_output + second_output), first_output + second_output
-        assert has_gap is ("is missing" in check_output("paxosctl", "archive", archive_dir, "--verify"))
+        assert has_gap is ("gap in the archive" in first_output + second_output), first_output + second_output
+        assert has_gap is ("gap in the archive" in check_output("paxosctl", "archive", archive_dir, "--verify"))
 
 
 @pytest.mark.parametrize("engine", ["multipaxos", "epaxos", "primary-backup"])
@@ -105,6 +105,6 @@ def test_archive_has_no_gaps_across_membership_changes(tmp_path: Path, engine: s
             lambda: read_archive(archive_dir, None).digest == backup_info["digest"], 30, "archive is incomplete"
         )
         archiver.terminate()
-        assert "missing" not in archiver.communicate(timeout=30)[0]
+        assert "gap in the archive" not in archiver.communicate(timeout=30)[0]
     assert len(list(verify_archive(archive_dir))) == 1
     assert read_archive(archive_dir, None).header.epoch == 2

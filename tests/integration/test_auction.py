@@ -22,12 +22,12 @@ def test_twelve_step_course_scenario_passes() -> None:
 
 
 def test_acknowledged_bids_survive_primary_crash() -> None:
-    args = ("--bidders", 8, "--seconds", 9, "--kills", 1, "--every", 300, "--output", "json")
+    args = ("--bidders", 8, "--seconds", 9, "--kills", 1, "--interval", 300, "--output", "json")
     (scenario,) = json.loads(check_output("paxoscluster", "auction", *args))["scenarios"]
     checks = {check["name"]: check["verdict"] for check in scenario["checks"]}
     assert checks["no acknowledged bid is lost, and there is one winner"] == "ok"
     assert checks["same state"] == "ok", "all replicas must agree on the winner"
-    assert len(scenario["strikes"]) == 1
+    assert len(scenario["faults"]) == 1
 
 
 def test_permissions_restrict_auction_control_and_bidder_name(tmp_path: Path) -> None:
@@ -44,16 +44,13 @@ def test_permissions_restrict_auction_control_and_bidder_name(tmp_path: Path) ->
         cluster.start()
         cluster.wait_ready()
         cluster.leader()
-        check_output("paxosctl", *config_args, "certs", "make", "ann")
-        check_output("paxosctl", *config_args, "users", "add", "ann")
+        check_output("paxosctl", *config_args, "cert", "issue", "ann")
+        check_output("paxosctl", *config_args, "user", "add", "ann")
         wait_for_convergence(cluster)  # Wait until every node has the new user.
-        assert run_as_ann("start") == "not done: you may not do this: it needs the right 'auctioneer'\n"
+        assert run_as_ann("start") == "not applied: permission denied: requires 'auctioneer'\n"
         check_output("auctionclient", *config_args, "start")
         assert run_as_ann("bid", "120") == "success: 120 is the highest bid\n"
-        assert (
-            run_as_ann("bid", "130", "--id", "ben")
-            == "not done: you may not do this: it needs the right 'speak-as ben'\n"
-        )
+        assert run_as_ann("bid", "130", "--id", "ben") == "not applied: permission denied: requires 'speak-as ben'\n"
         assert "live" in run_as_ann("status")
         with connect(cluster.config_path, "auction") as auctions:
             auctions.start("chair")
@@ -69,7 +66,7 @@ def test_permissions_restrict_auction_control_and_bidder_name(tmp_path: Path) ->
 def test_terminal_ui_treats_integers_as_bids_and_other_input_as_queries(tmp_path: Path) -> None:
     cluster = LocalCluster.create(tmp_path / "auction", application="auction")
     for node in cluster.members:
-        cluster.options[node] = ["--answer-delay", "100ms"]
+        cluster.options[node] = ["--reply-delay", "100ms"]
     python, *args = *program_argv("auctionclient"), "-id", "ann", "-c", str(cluster.config_path)
     environment = dict(os.environ, TERM="xterm", XDG_STATE_HOME=str(tmp_path), NO_COLOR="1")
     with cluster:
@@ -78,8 +75,8 @@ def test_terminal_ui_treats_integers_as_bids_and_other_input_as_queries(tmp_path
         cluster.leader()
         terminal = pexpect.spawn(python, args, env=environment, timeout=60, encoding="utf-8", dimensions=(30, 120))
         try:
-            terminal.expect("An integer is a bid")
-            terminal.expect("there is no auction")
+            terminal.expect("Enter an integer to bid")
+            terminal.expect("auction .* does not exist")
             terminal.sendline("/start 10m")
             terminal.expect("live, ")
             terminal.sendline("120")
@@ -87,7 +84,7 @@ def test_terminal_ui_treats_integers_as_bids_and_other_input_as_queries(tmp_path
             terminal.sendline("100")
             terminal.expect("fail: 100 is not above the highest bid, 120")
             terminal.sendline("99999999999999999999")
-            terminal.expect("larger than any bid can be")
+            terminal.expect("is out of range")
             cluster.kill(cluster.leader())
             terminal.sendline("status?")
             terminal.expect("highest bid 120 by ann - you lead")

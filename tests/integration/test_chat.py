@@ -31,12 +31,12 @@ def test_course_experiments_pass(args: str) -> None:
     report = json.loads(check_output("paxoscluster", "chat", *args.split(), "--output", "json"))
     (scenario,) = report["scenarios"]
     checks = {check["name"]: check["verdict"] for check in scenario["checks"]}
-    assert checks["every request was answered"] == checks["the logs of all replicas agree"] == "ok"
-    assert checks.get("skipped slots hold no-ops") == ("ok" if "skip" in args else None)
-    pids = report["facts"]["processes"].split(", ")
-    assert scenario["leader_changes"] == len(scenario["strikes"]) == {"-f 2": 2, "-n 1": 1}.get(args[:4], 0)
-    if scenario["strikes"]:
-        assert scenario["strikes"][0]["led"][0] == len(pids), "server 0 must be the initial leader"
+    assert checks["all requests completed"] == checks["the logs of all replicas agree"] == "ok"
+    assert checks.get("skipped slots contain no-ops") == ("ok" if "skip" in args else None)
+    pids = report["environment"]["processes"].split(", ")
+    assert scenario["leader_changes"] == len(scenario["faults"]) == {"-f 2": 2, "-n 1": 1}.get(args[:4], 0)
+    if scenario["faults"]:
+        assert scenario["faults"][0]["previous_leader"][0] == len(pids), "server 0 must be the initial leader"
 
 
 @pytest.mark.parametrize("order", [(2, 3, 1), (3, 1, 2)], ids=str)
@@ -59,7 +59,7 @@ def chat(tmp_path: Path) -> Iterator[LocalCluster]:
     cluster = LocalCluster.create(tmp_path / "chat", application="chat")
     (port,) = allocate_ports(1)
     for node in cluster.members:
-        cluster.options[node] = ["--service", f"127.0.0.1:{port}"]
+        cluster.options[node] = ["--service-address", f"127.0.0.1:{port}"]
     (tmp_path / "service").write_text(f"127.0.0.1:{port}")
     with cluster:
         cluster.start()
@@ -70,9 +70,9 @@ def chat(tmp_path: Path) -> Iterator[LocalCluster]:
 
 def test_subscriber_misses_no_messages_across_failover(chat: LocalCluster, tmp_path: Path) -> None:
     """Give the subscriber only the service address, which moves to the new leader."""
-    sender_args = ["talk", "--output", "json", "--count", "20", "--every", "100ms", "--timeout", "30s"]
+    sender_args = ["talk", "--output", "json", "--count", "20", "--interval", "100ms", "--timeout", "30s"]
     subscriber_args = ["listen", "--from", "0", "--count", "20", "--output", "json"]
-    subscriber_args += ["--nodes", (tmp_path / "service").read_text()]
+    subscriber_args += ["--endpoints", (tmp_path / "service").read_text()]
     with (
         ClientProcess("chatclient", sender_args, chat.config_path, tmp_path / "talk") as sender,
         ClientProcess("chatclient", subscriber_args, chat.config_path, tmp_path / "listen") as subscriber,
@@ -97,8 +97,8 @@ def test_terminal_ui_shows_incoming_messages_across_failover(chat: LocalCluster)
     ann, bob = spawn_client("-manual"), spawn_client("-uid", "bob")
     try:
         for terminal in (ann, bob):
-            terminal.expect("Type, and press Enter")
-            terminal.expect("nobody has said anything here yet")
+            terminal.expect("Type a message and press Enter")
+            terminal.expect("no messages yet")
         ann.sendline("hello from ann")
         bob.expect("ann: hello from ann")
         ann.expect(r"ann\S*: hello from ann")  # The user's own name is bold.
@@ -106,11 +106,11 @@ def test_terminal_ui_shows_incoming_messages_across_failover(chat: LocalCluster)
         bob.sendline("hello after failover")
         ann.expect("bob: hello after failover")
         ann.sendline("/who")
-        ann.expect("lately here: ann, bob")
+        ann.expect("recent authors: ann, bob")
         ann.sendline("/join yard")
         ann.expect("yard")
         ann.sendline("/nonsense")
-        ann.expect("there is no command /nonsense")
+        ann.expect("unknown command /nonsense")
         for terminal in (ann, bob):
             terminal.sendline("/quit")
             terminal.expect(pexpect.EOF)

@@ -90,7 +90,7 @@ def test_ports_are_below_ephemeral_range(cluster: LocalCluster) -> None:
 def test_status_shows_all_nodes_and_the_leader(cluster: LocalCluster) -> None:
     leader = cluster.leader()
     text = paxosctl(cluster, "status")
-    assert f"★ node {leader} leads" in text
+    assert f"★ leader: node {leader}" in text
     report = json.loads(paxosctl(cluster, "status", "--output", "json"))
     assert report["leader"] == leader
     assert [report["nodes"][str(node)]["role"] for node in cluster.members].count("leader") == 1
@@ -112,8 +112,8 @@ def test_transactions_are_counted_and_all_nodes_agree(cluster: LocalCluster) -> 
 
 def test_move_leader_transfers_leadership(cluster: LocalCluster) -> None:
     before = cluster.leader()
-    text = paxosctl(cluster, "leader", "--move")
-    assert f"(it was node {before})" in text
+    text = paxosctl(cluster, "move-leader")
+    assert f"(previously node {before})" in text
     after = cluster.leader(other_than=before)
     wait_for_convergence(cluster)
     assert f"node {after} at " in paxosctl(cluster, "leader")
@@ -135,16 +135,16 @@ def test_watch_shows_leader_failover(faultable_cluster: LocalCluster) -> None:
     check_output("bankclient", "--config", faultable_cluster.config_path, "deposit", 5, 7)
     wait_for_output("✓ decided")
     # Only the leader reports this, so wait before killing it.
-    wait_for_output('Accept: Vote for "deposit 7 into account 5" in slot')
+    wait_for_output('Accept: proposes "deposit 7 into account 5" in slot')
     faultable_cluster.kill(leader)
     for text in (
-        "Learn: I have voted in slot",
-        f"finds nobody at node {leader}: its process is dead",
-        "AskFollow: Would you follow me?",
-        "WouldFollow: Yes, I would follow you.",
-        "Prepare: Promise me round",
-        "Promise: I promise round",
-        "leads, in round",
+        "Learn: votes in slot",
+        f"cannot connect to node {leader} (connection refused)",
+        "PreVote: requests a pre-vote",
+        "PreVoteReply: grants the pre-vote",
+        "Prepare: requests promises for round",
+        "Promise: promises round",
+        "becomes leader in round",
     ):
         wait_for_output(text)  # Nodes are polled at different times.
     assert "Heartbeat" not in out.getvalue()
@@ -154,16 +154,16 @@ def test_trace_follows_command_through_quorum(cluster: LocalCluster) -> None:
     check_output("bankclient", "--config", cluster.config_path, "deposit", 5, 7)
     trace = json.loads(paxosctl(cluster, "trace", "--output", "json"))
     steps, leader = [step["text"] for step in trace["steps"]], cluster.leader()
-    assert steps[0] == f"client {trace['client']} asks"
-    assert steps[1].startswith("Accept: Vote for a command in slot")
-    assert f"gets the Accept of node {leader}" in steps
-    assert any(step.startswith("gets the Learn of node") for step in steps)
-    assert steps[-1] == "answers"
+    assert steps[0] == f"receives request from client {trace['client']}"
+    assert steps[1].startswith("Accept: proposes a command in slot")
+    assert f"receives Accept from node {leader}" in steps
+    assert any(step.startswith("receives Learn from node") for step in steps)
+    assert steps[-1] == "sends reply"
     times = [step["time_us"] for step in trace["steps"]]
     assert times == sorted(times)
-    assert times[-1] - times[0] == trace["took_us"]
-    assert f"call {trace['seq']}: " in paxosctl(cluster, "trace", f"{trace['client']}/{trace['seq']}")
-    assert "remember no command" in run("paxosctl", "--config", cluster.config_path, "trace", "none/1").stderr
+    assert times[-1] - times[0] == trace["latency_us"]
+    assert f"request {trace['seq']}: " in paxosctl(cluster, "trace", f"{trace['client']}/{trace['seq']}")
+    assert "no record of request" in run("paxosctl", "--config", cluster.config_path, "trace", "none/1").stderr
 
 
 def test_recording_endpoint_allows_only_cluster_origins(cluster: LocalCluster) -> None:
@@ -175,16 +175,16 @@ def test_recording_endpoint_allows_only_cluster_origins(cluster: LocalCluster) -
         (f"http://localhost:{node_address.port}", True),
         ("http://evil", False),
     ):
-        request = Request(f"http://{cluster.apis[leader].address}/reels", headers={"Origin": origin})
+        request = Request(f"http://{cluster.apis[leader].address}/segments", headers={"Origin": origin})
         with urlopen(request, timeout=TIMEOUT_S) as response:
             assert response.headers["Access-Control-Allow-Origin"] == (origin if is_allowed else None)
             text = response.read().decode()
     payload = json.loads(text)
-    assert {"Accept", "Learn"} <= {kind[0] for segment in payload["reels"] for kind in segment["kinds"]}
-    request_slot, slot = [slot for segment in payload["reels"] for *_, slot in segment["calls"]][-2:]
+    assert {"Accept", "Learn"} <= {kind[0] for segment in payload["segments"] for kind in segment["kinds"]}
+    request_slot, slot = [slot for segment in payload["segments"] for *_, slot in segment["calls"]][-2:]
     assert request_slot is None
     assert slot >= 0
-    assert f"Node {leader} leads" in text
+    assert f"Node {leader} becomes leader" in text
     assert "deposit" not in text  # Recordings must not contain client data.
 
 
@@ -201,13 +201,13 @@ def test_live_ui_survives_crash_of_serving_node(faultable_cluster: LocalCluster,
             f"document.querySelector('h1').innerText.startsWith('Node {successor} leads. Node {leader} is down.')"
         )
         # Seek back to the crash by clicking its event.
-        event_buttons = "[...document.querySelectorAll('.story button')]"
+        event_buttons = "[...document.querySelectorAll('.events button')]"
         crash_button = f"{event_buttons}.findLast(one => one.innerText.includes('Node {leader} is down.'))"
         page.wait(f"!!{crash_button}")
         page.run(f"{crash_button}.click()")
-        page.wait("document.querySelector('h1').innerText.startsWith('Nobody leads.')")
+        page.wait("document.querySelector('h1').innerText.startsWith('There is no leader.')")
         recording = tmp_path / "recording.html"
-        paxosctl(faultable_cluster, "film", recording)
+        paxosctl(faultable_cluster, "export-recording", recording)
         page.press("End")
         page.wait(f"document.querySelector('h1').innerText.startsWith('Node {successor} leads.')")
         faultable_cluster.start(leader)
@@ -216,7 +216,7 @@ def test_live_ui_survives_crash_of_serving_node(faultable_cluster: LocalCluster,
         page.open(recording.as_uri())
         page.wait(f"document.querySelector('nav')?.innerText.includes('recorded') && !!{crash_button}")
         page.run(f"{crash_button}.click()")
-        page.wait("document.querySelector('h1').innerText.startsWith('Nobody leads.')")
+        page.wait("document.querySelector('h1').innerText.startsWith('There is no leader.')")
 
 
 @pytest.mark.requires("chromium")
@@ -228,7 +228,7 @@ def test_live_ui_injects_and_heals_partition_with_access_key(faultable_cluster: 
         return status.faults
 
     with (
-        start("paxosctl", "-c", faultable_cluster.config_path, "live") as proxy,
+        start("paxosctl", "-c", faultable_cluster.config_path, "ui") as proxy,
         Browser(tmp_path) as page,
         ExitStack() as stack,
     ):
@@ -236,16 +236,16 @@ def test_live_ui_injects_and_heals_partition_with_access_key(faultable_cluster: 
         assert proxy.stdout is not None
         address = proxy.stdout.readline().split()[0]
         with pytest.raises(HTTPError, match="403") as rejection:
-            urlopen(f"{address[:-2]}/{node}/cut", b"", TIMEOUT_S)
+            urlopen(f"{address[:-2]}/{node}/partition", b"", TIMEOUT_S)
         rejection.value.close()
         page.open(address)
-        for action, rules in (("Cut off", [f"{node}<->* partition"]), ("Mend", None)):
+        for action, rules in (("Partition", [f"{node}<->* partition"]), ("Heal", None)):
             button = f"document.querySelector('[aria-label=\"{action} node {node}\"]')"
             page.wait(f"!!{button}")
             page.run(f"{button}.click()")
             faultable_cluster.wait_until(lambda rules=rules: faults() == rules, TIMEOUT_S, f"{action}: not done")  # type: ignore[misc]
             assert page.run("document.activeElement.ariaLabel") == f"Node {node}"
-            headline = f"Node {node} is cut off." if rules else "All nodes are up."
+            headline = f"Node {node} is partitioned." if rules else "All nodes are up."
             page.wait(f"document.querySelector('h1').innerText.includes('{headline}')")
     assert "partition" in paxosctl(faultable_cluster, "audit")
 
@@ -254,7 +254,7 @@ def test_live_ui_injects_and_heals_partition_with_access_key(faultable_cluster: 
 def test_transfer_applies_once_when_leader_is_killed_from_ui(faultable_cluster: LocalCluster, tmp_path: Path) -> None:
     leader = faultable_cluster.leader()
     followers = [node for node in faultable_cluster.members if node != leader]
-    server = start("paxoscluster", "page", "--port", 0, "--dir", faultable_cluster.directory)
+    server = start("paxoscluster", "ui", "--port", 0, "--dir", faultable_cluster.directory)
     assert server.stdout is not None
     address = server.stdout.readline().split()[0]
     try:
@@ -275,18 +275,18 @@ def test_transfer_applies_once_when_leader_is_killed_from_ui(faultable_cluster: 
             page.open(f"{address}/bank")
             page.wait(f"!!{client(1)}")
             page.run(f"{client(1)}.requestSubmit()")  # Deposit 100 into account 1.
-            page.wait(f"!!{client(1)}.querySelector('.done')")
-            click(*(f"Freeze node {node}" for node in followers))
+            page.wait(f"!!{client(1)}.querySelector('.ok')")
+            click(*(f"Pause node {node}" for node in followers))
             faultable_cluster.wait_until(
                 lambda: {faultable_cluster.state(node) for node in followers} == {PAUSED}, TIMEOUT_S, "not paused"
             )
             page.run(f"{client(2)}.requestSubmit()")  # Transfer 10 from account 1 to account 2.
             page.wait(f"!!{client(2)}.querySelector('.waiting')")
-            click(f"Kill node {leader}", *(f"Mend node {node}" for node in followers))
-            output = page.wait(f"{client(2)}.querySelector('.done')?.innerText")
+            click(f"Kill node {leader}", *(f"Resume node {node}" for node in followers))
+            output = page.wait(f"{client(2)}.querySelector('.ok')?.innerText")
             assert "account 1: balance 90, account 2: balance 10" in output
             page.wait(f"document.querySelector('h1').innerText.includes('Node {leader} is down.')")
-            click(f"Mend node {leader}")
+            click(f"Restart node {leader}")
 
             def is_started() -> bool:  # The process that owns the cluster performs the restart.
                 faultable_cluster.start_requested()
@@ -349,11 +349,11 @@ def test_crashed_node_is_reported_while_cluster_keeps_serving(faultable_cluster:
     assert "balance 5" in check_output("bankclient", "--config", faultable_cluster.config_path, "balance", 61)
     status_result = run("paxosctl", "--config", faultable_cluster.config_path, "status")
     assert status_result.returncode == 4
-    assert "✗ silent" in status_result.stdout
-    assert "nobody listens there" in status_result.stdout
+    assert "✗ unreachable" in status_result.stdout
+    assert "connection refused" in status_result.stdout
     verify_result = run("paxosctl", "--config", faultable_cluster.config_path, "verify", "--wait", "500ms")
     assert verify_result.returncode == 4
-    assert "cannot be told: not all nodes answer" in verify_result.stdout
+    assert "inconclusive: some nodes are unreachable" in verify_result.stdout
     assert "✗ dead" in paxoscluster(faultable_cluster, "status"), "status succeeds while a quorum is available"
     assert faultable_cluster.alive() == survivors
     snapshot_result = run("paxosctl", "--config", faultable_cluster.config_path, "snapshot", leader)
@@ -375,12 +375,12 @@ def test_paused_leader_is_replaced_and_rejoins_on_resume(tmp_path: Path) -> None
         cluster.start()
         cluster.wait_ready(timeout_s=TIMEOUT_S)
         leader = cluster.leader()
-        paxoscluster(cluster, "freeze", leader)
+        paxoscluster(cluster, "pause", leader)
         cluster.wait_until(lambda: cluster.state(leader) == PAUSED, TIMEOUT_S, "not paused")
         assert isinstance(cluster.statuses()[leader], NodeUnreachableError)
         cluster.leader(TIMEOUT_S, other_than=leader)
-        assert "❄ frozen" in paxoscluster(cluster, "status")
-        paxoscluster(cluster, "thaw")
+        assert "❄ paused" in paxoscluster(cluster, "status")
+        paxoscluster(cluster, "resume")
         assert cluster.state(leader) == RUNNING
         cluster.wait_ready(timeout_s=TIMEOUT_S)
         assert list(wait_for_convergence(cluster)) == ALL_NODES
@@ -423,7 +423,7 @@ def test_startup_failure_is_reported_with_log_tail(faultable_cluster: LocalClust
     try:
         faultable_cluster.start(NodeId(3))
         faultable_cluster.pause(NodeId(1))  # Another unready node must not mask the failure.
-        with pytest.raises(ClusterError, match=r"node 3 has ended:(.|\n)*no data in"):
+        with pytest.raises(ClusterError, match=r"node 3 exited:(.|\n)*no data in"):
             faultable_cluster.wait_ready(NodeId(1), NodeId(3), timeout_s=TIMEOUT_S)
     finally:
         faultable_cluster.resume(NodeId(1))
@@ -469,33 +469,33 @@ def test_detached_cluster_runs_until_down(tmp_path: Path) -> None:
     up_output = check_output("paxoscluster", "up", "--detach", "--profile", "lab", "--dir", directory)
     try:
         cluster = LocalCluster(directory, die_with_parent=False)
-        assert "leads" in up_output
+        assert "leader: node" in up_output
         assert f"paxoscluster down --dir {directory}" in " ".join(up_output.split())
         assert cluster.config.settings.alpha == 1
         second_up = run("paxoscluster", "up", "--detach", "--dir", directory)
         assert second_up.returncode == 1
-        assert "run already" in second_up.stderr
+        assert "already running" in second_up.stderr
         same_ports = tmp_path / "same-ports"
         same_ports.mkdir()
         shutil.copy(directory / "cluster.yml", same_ports)
         port_conflict = run("paxoscluster", "up", "--detach", "--dir", same_ports)
         assert port_conflict.returncode == 1
-        assert "are in use, maybe by another cluster" in " ".join(port_conflict.stderr.split())
+        assert "are in use, possibly by another cluster" in " ".join(port_conflict.stderr.split())
         size_mismatch = run("paxoscluster", "up", "--detach", "-f", 2, "--dir", directory)
         assert size_mismatch.returncode == 1
         assert "a cluster of 3 nodes" in size_mismatch.stderr
-        assert "name a new folder with --dir" in size_mismatch.stderr
+        assert "Use --dir to create a different cluster" in size_mismatch.stderr
         before = cluster.process(NodeId(2))
-        assert "node 2 runs again" in check_output("paxoscluster", "restart", 2, "--dir", directory)
+        assert "node 2 restarted" in check_output("paxoscluster", "restart", 2, "--dir", directory)
         assert cluster.process(NodeId(2)) != before
         unknown_node = run("paxoscluster", "kill", 9, "--dir", directory)
         assert unknown_node.returncode == 2
-        assert "There is no node '9'" in unknown_node.stderr
+        assert "Unknown node '9'" in unknown_node.stderr
     finally:
         down_output = check_output("paxoscluster", "down", "--dir", directory)
     assert "stopped: nodes 1, 2, 3" in down_output
     assert cluster.alive() == []
-    assert "no node runs" in check_output("paxoscluster", "down", "--dir", directory)
+    assert "no nodes are running" in check_output("paxoscluster", "down", "--dir", directory)
 
 
 def test_reused_pid_is_not_killed(tmp_path: Path) -> None:

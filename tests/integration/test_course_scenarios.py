@@ -20,7 +20,7 @@ TIMEOUT_S = 60.0
 @pytest.fixture(params=["lab", "default"])
 def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LocalCluster]:
     """Start three nodes with the lab profile (alpha 1, monarchical election) or the default profile."""
-    extra_config = f"{RELAXED_CONFIG}reads_take_slots: true\n"  # The lab counts reads as slots.
+    extra_config = f"{RELAXED_CONFIG}read_mode: log\n"  # The lab counts reads as slots.
     with LocalCluster.create(
         tmp_path / "cluster", name="lab5", profile=request.param, extra_config=extra_config
     ) as local_cluster:
@@ -46,7 +46,7 @@ def test_1_manual_clients_are_redirected_to_leader(cluster: LocalCluster) -> Non
     leader = cluster.leader()
     follower = next(node for node in cluster.members if node != leader)
     address = cluster.config.addresses[follower]
-    connect_args = ("--config", cluster.config_path, "--nodes", address, "--cluster", "lab5")
+    connect_args = ("--config", cluster.config_path, "--endpoints", address, "--cluster", "lab5")
     first, second = start("bankclient", *connect_args), start("bankclient", *connect_args)
     try:
         out_first, err_first = first.communicate("deposit 17 100\nbalance 17\nwithdraw 17 500\n", timeout=TIMEOUT_S)
@@ -56,7 +56,7 @@ def test_1_manual_clients_are_redirected_to_leader(cluster: LocalCluster) -> Non
             process.kill()
             process.wait()
     assert re.search(r"account 17: balance 100", out_first), out_first + err_first
-    assert re.search(r"not enough funds: account 17 holds 100, 500 was requested", out_first + err_first)
+    assert re.search(r"insufficient funds: account 17 has 100, requested 500", out_first + err_first)
     assert re.search(r"account 17: balance 70", out_second), out_second + err_second
     assert re.search(r"account 18: balance 30", out_second), out_second + err_second
     assert f"node {leader}" in err_first
@@ -77,7 +77,7 @@ def test_2_leader_crash_during_500_transactions(cluster: LocalCluster) -> None:
         assert status.adu + 1 == 500 + status.commands.noops + status.commands.duplicates
     cluster.start(leader)
     cluster.wait_ready(timeout_s=TIMEOUT_S)
-    if cluster.config.settings.policy == "lab":
+    if cluster.config.settings.policy == "monarchical":
         assert cluster.leader(TIMEOUT_S, other_than=successor) == leader, "the highest ID must regain leadership"
     assert len({status.state_hash for status in wait_for_convergence(cluster).values()}) == 1
     if cluster.config.settings.policy == "sticky":

@@ -27,15 +27,15 @@ def test_matrix_covers_all_engines_and_applications() -> None:
 @pytest.mark.parametrize(("engine", "application"), PAIRS)
 @pytest.mark.smoke
 def test_crash_neither_loses_nor_duplicates_commands(engine: str, application: str) -> None:
-    fault = "kill replica" if engine in LEADERLESS_ENGINES else "kill leader"
-    args = ["--engine", engine, "--application", application, "--kind", fault]
+    fault = "kill-replica" if engine in LEADERLESS_ENGINES else "kill-leader"
+    args = ["--engine", engine, "--application", application, "--fault", fault]
     result = run("paxoscluster", "soak", "--rounds", 1, "--seed", 7, "--output", "json", *args)
     assert result.returncode == 0, result.stdout + result.stderr
     report = json.loads(result.stdout)
     assert report["verdict"] == "ok"
     (scenario,) = report["scenarios"]
-    assert [impact["name"] for impact in scenario["strikes"]] == [fault]
+    assert [impact["name"] for impact in scenario["faults"]] == [fault]
     assert scenario["counts"]["windows"] == 1
     counts = scenario["counts"]
-    assert counts["answered"] >= 12, "all six clients must be served after the crash and after the restart"
-    assert counts["checked"] == counts["answered"] + counts["refused"] + counts["unknown"]
+    assert counts["completed"] >= 12, "all six clients must be served after the crash and after the restart"
+    assert counts["checked"] == counts["completed"] + counts["rejected"] + counts["unknown"]

@@ -28,16 +28,16 @@ def test_recovery_from_one_disk_fences_old_members(tmp_path: Path) -> None:
         last_slot = wait_for_convergence(cluster)[NODE_3].applied  # Node 3 may not have been in the write's quorum.
         cluster.kill(NODE_1)
         wait_for_convergence(cluster)
-        assert "serves clients" in run("paxosctl", "rescue", 1, env=env).stderr
+        assert "is serving clients" in run("paxosctl", "force-new-cluster", 1, env=env).stderr
         cluster.kill_all()
         (tmp_path / "data/2").rename(tmp_path / "found")
         create(tmp_path / "data/2", cluster.config.shared.cluster, NODE_2)
         cluster.start(NODE_2)  # An empty disk does not restore the quorum.
         cluster.wait_until(lambda: isinstance(cluster.statuses()[NODE_2], NodeStatus), 60, "node 2 is unreachable")
 
-        result = run("paxosctl", "rescue", 3, text="n\n", env=env)
-        assert (result.returncode, f"everything up to slot {last_slot}" in result.stdout) == (1, True), result
-        check_output("paxosctl", "rescue", 3, "--yes", env=env)
+        result = run("paxosctl", "force-new-cluster", 3, text="n\n", env=env)
+        assert (result.returncode, f"all commands up to slot {last_slot}" in result.stdout) == (1, True), result
+        check_output("paxosctl", "force-new-cluster", 3, "--yes", env=env)
         cluster.kill(NODE_2)
         (tmp_path / "data/2").rename(tmp_path / "new")
         (tmp_path / "found").rename(tmp_path / "data/2")
@@ -60,7 +60,7 @@ def test_recovery_from_one_disk_fences_old_members(tmp_path: Path) -> None:
         cluster.start(NODE_2)
         cluster.wait_until(lambda: not is_fenced(NODE_1), 60, "node 1 kept its leader without a quorum")
         cluster.wait_until(lambda: isinstance(cluster.statuses()[NODE_2], NodeStatus), 60, "node 2 is unreachable")
-        check_output("paxosctl", "members", "set", env=env)
+        check_output("paxosctl", "member", "apply", env=env)
         cluster.wait_ready()
         cluster.kill(NODE_3)
         assert check_output("bankclient", "withdraw", 17, 30, env=env) == "account 17: balance 71\n"
@@ -77,12 +77,12 @@ def test_recovery_reports_join_date_of_member_without_commands(tmp_path: Path) -
         create(tmp_path / "data/2", cluster.config.shared.cluster, NODE_2)
         cluster.start(NODE_2)
         cluster.wait_until(lambda: isinstance(cluster.statuses()[NODE_2], NodeStatus), 60, "node 2 is unreachable")
-        check_output("paxosctl", "members", "set", env=env)
+        check_output("paxosctl", "member", "apply", env=env)
         cluster.wait_ready()
         storage_id = cluster.apis[NODE_2].status().storage_id
         cluster.wait_until(
             lambda: storage_id in MemberJoinTimes(tmp_path / "data/2").join_times_ms, 60, "join time was not saved"
         )
         cluster.kill_all()
-        output = run("paxosctl", "rescue", 2, text="n\n", env=env).stdout
-        assert re.search(r"Node 2 has everything up to slot \d+\. .* on \d{4}-", output), output
+        output = run("paxosctl", "force-new-cluster", 2, text="n\n", env=env).stdout
+        assert re.search(r"Node 2 has all commands up to slot \d+\. .* on \d{4}-", output), output

@@ -40,7 +40,7 @@ def test_learner_is_promoted_and_removed_node_redirects_clients(tmp_path: Path) 
         env = {"PAXOS_CONFIG": str(cluster.config.path)}
 
         def join_times_ms() -> dict[str, int]:
-            report = json.loads(maintenance.paxosctl(cluster.config.path, "--output", "json", "members"))
+            report = json.loads(maintenance.paxosctl(cluster.config.path, "--output", "json", "member", "list"))
             return dict(report["since_ms"])
 
         def is_caught_up() -> bool:
@@ -54,9 +54,9 @@ def test_learner_is_promoted_and_removed_node_redirects_clients(tmp_path: Path) 
         for _ in range(2):  # The first write arrives by snapshot, the second through the log.
             check_output("bankclient", "deposit", 17, 100, env=env)
             cluster.wait_until(is_caught_up, 60, "node 3 did not catch up")
-        lines = check_output("paxosctl", "members", env=env).splitlines()
-        assert [line.split()[2] for line in lines[3:6]] == ["vote", "vote", "learner"]
-        assert lines[-1] == "node 3: has caught up"
+        lines = check_output("paxosctl", "member", "list", env=env).splitlines()
+        assert [line.split()[2] for line in lines[3:6]] == ["voter", "voter", "learner"]
+        assert lines[-1] == "node 3: caught up"
         before = join_times_ms()
 
         def api_as_ann(node: NodeId) -> AdminClient:
@@ -74,28 +74,28 @@ def test_learner_is_promoted_and_removed_node_redirects_clients(tmp_path: Path) 
             cluster.wait_until(is_accepted, 60, "no node accepted the request")
             cluster.wait_until(is_caught_up, 60, "node 3 did not catch up")
 
-        change_user("set", rights=["all"])
-        change_user("token", key=hash_token("ann:1"), ends_ms=1 << 50)
+        change_user("set", permissions=["all"])
+        change_user("token", token_hash=hash_token("ann:1"), expires_ms=1 << 50)
         assert api_as_ann(NODE_3).post("audit", {}), "a learner must authenticate users"
-        change_user("log-out")
+        change_user("revoke")
         with pytest.raises(NodeRejectedError, match="invalid or revoked password or token for ann"):
             api_as_ann(NODE_3).post("audit", {})
-        change_user("token", key=hash_token("ann:1"), ends_ms=1 << 50)
+        change_user("token", token_hash=hash_token("ann:1"), expires_ms=1 << 50)
 
         database = cluster.config.node(NODE_3).data_dir / DATABASE_FILE
         file_id = get_file_id(database)
         maintenance.add_members(cluster)
         assert get_file_id(database) == file_id, "promotion must use the staged snapshot instead of a new log"
-        assert "sealed" in [entry.event for entry in cluster.apis[NODE_3].events()]
+        assert "reconfigured" in [entry.event for entry in cluster.apis[NODE_3].events()]
         cluster.restart(NODE_1)
         cluster.wait_ready()
         after = join_times_ms()
         assert before["1"] == after["1"] < after["3"] > before["3"]
-        with pytest.raises(ClusterError, match="node 3 is a member already"):
-            maintenance.paxosctl(cluster.config.path, "members", "replace", 2, 3)
-        report = json.loads(maintenance.paxosctl(cluster.config.path, "--output", "json", "members", "remove", 1, 2))
+        with pytest.raises(ClusterError, match="node 3 is already a member"):
+            maintenance.paxosctl(cluster.config.path, "member", "replace", 2, 3)
+        report = json.loads(maintenance.paxosctl(cluster.config.path, "--output", "json", "member", "remove", 1, 2))
         assert ([member["node"] for member in report["members"]], report["learners"]) == ([3], {})
-        removed_node_args = ["--nodes", cluster.config.node(NODE_1).address, "--cluster", "local"]
+        removed_node_args = ["--endpoints", cluster.config.node(NODE_1).address, "--cluster", "local"]
         identity_args = ["--identity", cluster.config.cert_dir / "operator.crt"]
         assert (
             check_output("bankclient", *removed_node_args, *identity_args, "balance", 17) == "account 17: balance 200\n"
@@ -138,7 +138,7 @@ def test_node_with_stale_data_rejoins_using_suggested_command(tmp_path: Path) ->
         cluster.start(NODE_3)
         cluster.wait_until(lambda: "paxosctl member apply" in not_ready_reason(), 60, "node 3 was not fenced")
         maintenance.add_members(cluster)
-        assert "may not take part" not in not_ready_reason()
+        assert "is fenced" not in not_ready_reason()
         cluster.wait_ready()
         cluster.kill(NODE_1)
         assert check_output("bankclient", "balance", 17, env=env) == "account 17: balance 100\n"
@@ -149,7 +149,7 @@ def test_cluster_resizes_from_three_to_five_to_seven_to_three(tmp_path: Path) ->
         path, new_nodes = cluster.config.path, [NodeId(node) for node in (4, 5, 6, 7)]
 
         def change_members(*args: object) -> int:
-            report = json.loads(maintenance.paxosctl(path, "--output", "json", "members", *args, "--wait=100s"))
+            report = json.loads(maintenance.paxosctl(path, "--output", "json", "member", *args, "--wait=100s"))
             check_output("bankclient", "--config", path, "deposit", 17, 100)
             return len(report["members"])
 
@@ -166,13 +166,13 @@ def test_cluster_resizes_from_three_to_five_to_seven_to_three(tmp_path: Path) ->
         assert [change_members("add", 4, 5), change_members("add", 6, 7)] == [5, 7]
         cluster.wait_ready()
         events = cluster.apis[NODE_1].events()
-        later_events = events[[entry.event for entry in events].index("sealed") :]
+        later_events = events[[entry.event for entry in events].index("reconfigured") :]
         assert not [entry for entry in later_events if (entry.event, entry.cause) == ("suspected", "link")], (
             "false suspicion"
         )
         assert 'paxos_peer_up{peer="7"}' in cluster.apis[NODE_1].metrics()
         cluster.stop(NODE_1, NODE_3)
-        with pytest.raises(ClusterError, match="of the new members only 2 run and have the data"):
+        with pytest.raises(ClusterError, match=r"running and have the data \(only 2\)"):
             change_members("remove", *new_nodes)
         assert change_members("remove", 1, 2, 3, 4) == 3
         assert check_output("bankclient", "--config", path, "balance", 17) == "account 17: balance 300\n"
@@ -196,7 +196,7 @@ def test_initial_member_restarts_with_unapplied_config_change(tmp_path: Path) ->
         )
         assert [member.node for member in cluster.apis[node_2].status().members] == [1, 2, 3]
         cluster.kill(node_2, NODE_3)
-        output = check_output("paxosctl", "--config", cluster.config_path, "rescue", 2, "--yes")
+        output = check_output("paxosctl", "--config", cluster.config_path, "force-new-cluster", 2, "--yes")
         assert "epoch 0, nodes 1, 2, 3" in output
 
 
@@ -215,7 +215,7 @@ def test_cluster_grows_in_steps_that_keep_existing_majority(tmp_path: Path) -> N
             60,
             "a node is unreachable",
         )
-        report = json.loads(maintenance.paxosctl(path, "--output", "json", "members", "set", "--wait=100s"))
+        report = json.loads(maintenance.paxosctl(path, "--output", "json", "member", "apply", "--wait=100s"))
         assert (len(report["members"]), report["epoch"]) == (5, 3), "expected sizes 1, 3 and 5"
         cluster.kill(NODE_1)
         assert check_output("bankclient", "--config", path, "balance", 17) == "account 17: balance 100\n"
@@ -243,19 +243,21 @@ def test_node_moves_to_new_address(tmp_path: Path) -> None:
                 cluster.wait_until(lambda: status() is not None, 60, "node 3 is unreachable at its new address")
                 mismatched_config = tmp_path / "half.yml"
                 mismatched_config.write_text(text.replace(str(load(moved_config).node(NODE_3).address), "127.0.0.1:1"))
-                with pytest.raises(ClusterError, match=r"node 3 has the address .* own file, and 127\.0\.0\.1:1 "):
-                    maintenance.paxosctl(mismatched_config, "members", "set", "--wait=100s")
-                maintenance.paxosctl(moved_config, "members", "set", "--wait=100s")
+                with pytest.raises(
+                    ClusterError, match=r"node 3 has the address .* own configuration, but 127\.0\.0\.1:1 "
+                ):
+                    maintenance.paxosctl(mismatched_config, "member", "apply", "--wait=100s")
+                maintenance.paxosctl(moved_config, "member", "apply", "--wait=100s")
                 cluster.wait_until(lambda: bool((current := status()) and current.ready), 60, "node 3 is not ready")
-                with pytest.raises(ClusterError, match="would move node 3, which does not answer there"):
-                    maintenance.paxosctl(cluster.config.path, "members", "set")
+                with pytest.raises(ClusterError, match="would move node 3, which is unreachable at the new address"):
+                    maintenance.paxosctl(cluster.config.path, "member", "apply")
                 # The check also applies after a reconfiguration.
-                with pytest.raises(ClusterError, match="in its own file"):
-                    maintenance.paxosctl(mismatched_config, "members", "set")
+                with pytest.raises(ClusterError, match="in its own configuration"):
+                    maintenance.paxosctl(mismatched_config, "member", "apply")
                 localhost_config = tmp_path / "only-here.yml"
                 localhost_config.write_text(moved_config.read_text().replace(str(http), f"localhost:{http.port}"))
-                with pytest.raises(ClusterError, match=f"{http} in its own file, and localhost"):
-                    maintenance.paxosctl(localhost_config, "members", "set")
+                with pytest.raises(ClusterError, match=f"{http} in its own configuration, but localhost"):
+                    maintenance.paxosctl(localhost_config, "member", "apply")
                 maintenance.paxosctl(cluster.config.path, "backup", tmp_path / "old-config.backup", "--node", 3)
                 cluster.kill(NODE_1)
                 assert (
@@ -335,7 +337,7 @@ def test_member_with_lost_disk_gets_member_list_from_operator(tmp_path: Path) ->
         cluster.config_path.write_text(yaml.safe_dump(document | {"nodes": document["nodes"][:3]}))
         cluster.start(NODE_3)
         maintenance.wait_responsive(cluster, NODE_3)
-        maintenance.paxosctl(current_config, "members", "set", "--wait=100s")
+        maintenance.paxosctl(current_config, "member", "apply", "--wait=100s")
         cluster.kill(NodeId(4))
         assert check_output("bankclient", "--config", current_config, "deposit", 17, 1) == "account 17: balance 101\n"
 
@@ -354,7 +356,7 @@ def test_member_discovers_replaced_peers_from_config(tmp_path: Path) -> None:
         cluster.start(*new_nodes)
         maintenance.wait_responsive(cluster, *new_nodes)
         for old_node, new_node in zip(old_nodes, new_nodes, strict=True):
-            maintenance.paxosctl(path, "members", "replace", old_node, new_node, "--wait=100s")
+            maintenance.paxosctl(path, "member", "replace", old_node, new_node, "--wait=100s")
         check_output("bankclient", "--config", path, "deposit", 17, 100)
         cluster.kill(*old_nodes, *new_nodes[:2])
         cluster.start(NODE_1)
@@ -381,20 +383,20 @@ def test_removed_node_tracks_later_members_and_rejects_forced_recovery(tmp_path:
         cluster.start(NODE_3)
         maintenance.wait_responsive(cluster, NODE_3)
         for args in ("add", 3), ("remove", 2):
-            maintenance.paxosctl(path, "members", *args, "--wait=100s")
+            maintenance.paxosctl(path, "member", *args, "--wait=100s")
         cluster.wait_until(lambda: last_known_members() == [3], 60, "node 1 did not discover the members")
         cluster.stop(NODE_1)
         (cache_file := cluster.config.node(NODE_1).data_dir / LAST_KNOWN_MEMBERS_FILE).rename(
             moved_cache := tmp_path / LAST_KNOWN_MEMBERS_FILE
         )
-        with pytest.raises(ClusterError, match="node 3 serves clients"):  # Discovered through node 2.
-            maintenance.paxosctl(old_config, "rescue", 1, "--yes")
+        with pytest.raises(ClusterError, match="node 3 is serving clients"):  # Discovered through node 2.
+            maintenance.paxosctl(old_config, "force-new-cluster", 1, "--yes")
         moved_cache.rename(cache_file)
         cluster.stop(node_2)
-        with pytest.raises(ClusterError, match="node 3 serves clients"):
-            maintenance.paxosctl(old_config, "rescue", 1, "--yes")
+        with pytest.raises(ClusterError, match="node 3 is serving clients"):
+            maintenance.paxosctl(old_config, "force-new-cluster", 1, "--yes")
         cluster.start(NODE_1)
         cluster.wait_until(lambda: last_known_members() == [3], 60, "node 1 lost its member cache")
         assert check_output("bankclient", "--config", old_config, "balance", 17) == "account 17: balance 100\n"
-        assert "epoch 4: 1 member" in maintenance.paxosctl(old_config, "members")
+        assert "epoch 4: 1 member" in maintenance.paxosctl(old_config, "member", "list")
         maintenance.paxosctl(old_config, "backup", tmp_path / "old-config.backup")

@@ -40,7 +40,7 @@ _decode_reply: Any = msgspec.msgpack.Decoder(
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    with LocalCluster.create(tmp_path / "cluster", name="batch", extra_config="security: clear") as local_cluster:
+    with LocalCluster.create(tmp_path / "cluster", name="batch", extra_config="security: plaintext") as local_cluster:
         local_cluster.start()
         local_cluster.wait_ready(timeout_s=TIMEOUT_S)
         yield local_cluster
@@ -54,9 +54,9 @@ class Connection:
         self.socket = socket.create_connection((address.host, address.port), timeout=TIMEOUT_S)
         hello = ClientHello(PROTOCOL_VERSION, cluster.config.shared.cluster, "bank", client)
         self.socket.sendall(encode_frame(msgspec.msgpack.encode(hello)))
-        assert isinstance(self.next_position(), ClientWelcome)
+        assert isinstance(self.read_reply(), ClientWelcome)
 
-    def next_position(self) -> Any:
+    def read_reply(self) -> Any:
         (length,) = struct.unpack(">I", self._read(4))
         return _decode_reply(self._read(length))
 
@@ -79,7 +79,7 @@ def retry_until_reply(cluster: LocalCluster, request: bytes, client: ClientId, s
             try:
                 connection.socket.sendall(request)
                 while True:
-                    match connection.next_position():
+                    match connection.read_reply():
                         case OpBatchReply(seq=reply_seq, result=result) if reply_seq == seq:
                             return list(result)
                         case OpBatchReply():

@@ -39,8 +39,8 @@ def wait_until(is_done: Callable[[], bool], description: str) -> None:
 
 def view_members(cluster: LocalCluster, node: int) -> list[int]:
     """Return the members of a node's current view, primary first."""
-    view = fetch_status(cluster, node).get("view", {"primary": -1, "queue": []})
-    return [view["primary"], *view["queue"]]
+    view = fetch_status(cluster, node).get("view", {"primary": -1, "backups": []})
+    return [view["primary"], *view["backups"]]
 
 
 def bankclient(cluster: LocalCluster, *args: object) -> str:
@@ -106,7 +106,7 @@ def test_state_survives_crash_of_all_nodes(cluster: LocalCluster) -> None:
 
 def test_move_leader_promotes_first_backup(cluster: LocalCluster) -> None:
     primary, head, last = view_members(cluster, cluster.leader())
-    check_output("paxosctl", "--config", cluster.config_path, "leader", "--move")
+    check_output("paxosctl", "--config", cluster.config_path, "move-leader")
     assert cluster.leader(other_than=NodeId(primary)) == head
     wait_until(lambda: set(view_members(cluster, head)) == {head, last, primary}, "all nodes are in the view")
     wait_for_convergence(cluster)
@@ -118,7 +118,7 @@ def test_view_metrics_are_exported(cluster: LocalCluster) -> None:
         text = response.read().decode()
     assert "\npaxos_view_backups 2.0\n" in text
     assert "\npaxos_view_member 1.0\n" in text
-    assert 'paxos_backup_lag_slots{peer="' in text
+    assert 'paxos_replication_lag_slots{peer="' in text
 
 
 def test_one_of_two_nodes_serves_in_no_partitions_mode(tmp_path: Path) -> None:
@@ -131,7 +131,7 @@ def test_one_of_two_nodes_serves_in_no_partitions_mode(tmp_path: Path) -> None:
         cluster.kill(NodeId(1))
         bankclient(cluster, "deposit", 1, 5)
         assert view_members(cluster, 2) == [2]
-        assert "no majority is asked who is primary" in cluster.log_path(NodeId(2)).read_text()
+        assert "the primary is chosen without a quorum" in cluster.log_path(NodeId(2)).read_text()
         cluster.start(NodeId(1))
         # Node 2 installs the view first. If it crashed before node 1 did, node 1 could not safely continue alone.
         wait_until(

@@ -36,19 +36,19 @@ def test_new_format_activates_only_after_all_nodes_upgrade(tmp_path: Path, monke
         deposit(100)
         restart(NEXT_VERSION_PATH, 1, 2)
         deposit(200)
-        rejection = run("paxosctl", "members", "upgrade", env=env)
+        rejection = run("paxosctl", "upgrade", "finalize", env=env)
         assert rejection.returncode == 1
-        assert f"node 3 runs {__version__}, which does not know what is new" in rejection.stderr
+        assert f"node 3 runs {__version__}, which does not support the new format" in rejection.stderr
         restart("", 2)  # Rollback is possible before finalization.
         restart(NEXT_VERSION_PATH, 2, 3)
         deposit(300)
         file_ids = {get_file_id(node.data_dir / DATABASE_FILE) for node in cluster.config.nodes}
-        check_output("paxosctl", "members", "upgrade", env=env)
+        check_output("paxosctl", "upgrade", "finalize", env=env)
         assert file_ids & {get_file_id(node.data_dir / DATABASE_FILE) for node in cluster.config.nodes}, (
             "all logs were replaced"
         )
         deposit(400, tally=1)
-        assert {status.format for status in wait_for_convergence(cluster).values()} == {5}
+        assert {status.format for status in wait_for_convergence(cluster).values()} == {6}
         restart(NEXT_VERSION_PATH, 1, 2)  # Recover from records in the new format.
         deposit(500, tally=2)
 
@@ -56,5 +56,5 @@ def test_new_format_activates_only_after_all_nodes_upgrade(tmp_path: Path, monke
         monkeypatch.setenv("PYTHONPATH", "")
         cluster.start(NodeId(3))
         cluster.wait_until(
-            lambda: "has format 5, which version" in cluster.read_log_tail(NodeId(3)), 60, "downgrade was allowed"
+            lambda: "has format 6, which is too new" in cluster.read_log_tail(NodeId(3)), 60, "downgrade was allowed"
         )

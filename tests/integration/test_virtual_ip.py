@@ -52,7 +52,7 @@ def hook_options() -> list[str]:
     """Return the documented node options that move the virtual IP."""
     return [
         argument
-        for name in ("--on-lead", "--on-follow")
+        for name in ("--on-promote", "--on-demote")
         for argument in (name, extract_from_guide(rf"{name} +'([^']+)'"))
     ]
 
@@ -73,7 +73,7 @@ class VirtualNetwork:
         self.nodes: dict[int, subprocess.Popen[bytes]] = {}
         self.daemons: list[subprocess.Popen[bytes]] = []
         self.config = directory / "cluster.yml"
-        lines = ["cluster: demo", "application: bank", "security: clear", "nodes:"]
+        lines = ["cluster: demo", "application: bank", "security: plaintext", "nodes:"]
         for node in NODES:
             fields = f"address: 192.0.2.{node}:7101, http: 192.0.2.{node}:7201, data_dir: data/{node}"
             lines.append(f"  - {{id: {node}, {fields}}}")
@@ -165,10 +165,9 @@ class VirtualNetwork:
         """Start a `bankclient` that knows only the virtual IP and reads commands from a pipe."""
         script = "from paxos_twisted_client.cli.bankclient import main; main()"
         client_args = [
-            "--nodes",
+            "--endpoints",
             f"{VIRTUAL_IP}:7101",
-            "--identity",
-            "clear",
+            "--plaintext",
             "--cluster",
             "demo",
             "--timeout",
@@ -209,7 +208,7 @@ def network(tmp_path: Path) -> Iterator[VirtualNetwork]:
 def cluster(network: VirtualNetwork) -> VirtualNetwork:
     """Start nodes with the virtual IP hooks."""
     for node in NODES:
-        network.start(node, "--first-start", *hook_options())
+        network.start(node, "--init", *hook_options())
     network.wait_for_holder()
     return network
 
@@ -279,7 +278,7 @@ def test_keepalived_moves_virtual_ip(network: VirtualNetwork) -> None:
         extract_from_guide(r"```\n(vrrp_script.*?)```").replace("/usr/local/bin/paxos-leads", str(script))
     )
     for node in NODES:
-        network.start(node, "--first-start", "--http", "0.0.0.0:7201")
+        network.start(node, "--init", "--http", "0.0.0.0:7201")
         network.start_keepalived(node, config)
     old_leader = network.wait_for_holder()
     with network.start_client() as client:

@@ -215,7 +215,7 @@ def request_target(name: str, *, json_lines: bool = False) -> FuzzTarget:
         transport.protocol.dataReceived(data if json_lines else len(data).to_bytes(4, "big") + data)
         server.end_turn()
         for batch in server.requests.read_batches:
-            batch.send_results([incremental.scan(read.op, read.client, lambda: NOW_MS) for read in batch.reads])
+            batch.send_results([incremental.read(read.op, read.client, lambda: NOW_MS) for read in batch.reads])
         for buffer in transport.written, server.requests.read_batches, server.requests.submitted:
             buffer.clear()
         if not transport.protocol.is_open:
@@ -294,18 +294,18 @@ def http_target() -> FuzzTarget:
         *(
             (action, {}) for action in ACTION_PERMISSIONS if action != "handover"
         ),  # A resignation would block later proposals.
-        ("watch", {"watch": "a", "told": 1}),
+        ("watch", {"stream_id": "a", "total_lines": 1}),
         ("members", {"epoch": 0, "format": LATEST_FORMAT, "members": [{"node": 1, "address": "127.0.0.1:1"}]}),
-        ("users", {"kind": "set", "name": "ben", "rights": ["account 1"]}),
-        ("users", {"kind": "token", "name": "ben", "key": key_of(""), "ends_ms": 5}),
-        *(("users", {"kind": kind, "name": "ben", "bytes_max": 5}) for kind in ("limit", "log-out", "remove")),
+        ("users", {"kind": "set", "name": "ben", "permissions": ["account 1"]}),
+        ("users", {"kind": "token", "name": "ben", "token_hash": key_of(""), "expires_ms": 5}),
+        *(("users", {"kind": kind, "name": "ben", "quota_bytes": 5}) for kind in ("quota", "revoke", "delete")),
         ("fault", {"seed": 1, "rules": ["*->* kinds=Learn loss=0.2 delay=20ms", "1<->* partition"]}),
-        ("backup", {"stale": True, "whole": True}),
+        ("backup", {"stale": True, "include_engine_state": True}),
         ("archive", {"log": node.components.driver.tail.log_id, "slot": 0}),
     ]
     head = " HTTP/1.1\r\nContent-Type: application/json\r\nContent-Length: ?\r\n\r\n"
     seed_inputs = [f"POST /admin/{action}{head}{json.dumps(params)}" for action, params in admin_requests]
-    for path in "", "metrics", "status", "events", "clock", "readyz", "live", "reels?after=1", "admin/x":
+    for path in "", "metrics", "status", "events", "clock", "readyz", "live", "segments?after=1", "admin/x":
         seed_inputs.append(f"GET /{path} HTTP/1.1\r\nOrigin: http://a:1\r\nAuthorization: Bearer {TOKEN}\r\n\r\n")
     return [text.encode() for text in seed_inputs], feed, stop
 
@@ -390,7 +390,7 @@ def config_target() -> FuzzTarget:
         with suppress(ConfigError):
             parse(data.decode("utf-8", "replace"))
 
-    return [make_config(3, extra_yaml="alpha: 8\ndetector: {delay: 1s}\n").encode()], feed, no_check
+    return [make_config(3, extra_config="alpha: 8\nfailure_detector: {timeout: 1s}\n").encode()], feed, no_check
 
 
 def snapshot_target() -> FuzzTarget:

@@ -200,7 +200,7 @@ class FakeMetrics:
         outcomes = ("ok", "rejected", "redirected", "no_leader", "overloaded", "disk_full", "refused", "unknown")
         self.client_requests.update({(name, outcome): 0 for name in names for outcome in outcomes})
         self.client_redirects = {"connect": 0, "request": 0}
-        self.application_failures = {"answer": 0}
+        self.application_failures = {"reply": 0}
         self.subscriptions = self.subscription_events = 0
         self.client_request_duration = {name: Histogram((0.001, 0.01, 0.1)) for name in names}
 

@@ -32,9 +32,9 @@ def test_revocation_time_follows_cluster_clock(monkeypatch: pytest.MonkeyPatch, 
     monkeypatch.setattr(time, "time_ns", lambda: wall_ms * 1_000_000)
     components, inputs = Mock(cluster_clock=ClusterClock(lambda: wall_ms, lambda: 0, 3)), Mock(is_stopped=False)
     components.clients.cluster_conflict = ""
-    components.driver.state.application.format_version = LATEST_FORMAT
+    components.driver.state.application.format = LATEST_FORMAT
     admin_api = AdminApi(Mock(), Clock(), inputs, lambda: components, Mock(), Mock())
-    params = {"kind": "log-out", "name": "operator"}
+    params = {"kind": "revoke", "name": "operator"}
     with pytest.raises(AdminRequestError, match="cluster time"):
         admin_api.users(params)
     for node in 2, 3:
@@ -44,12 +44,12 @@ def test_revocation_time_follows_cluster_clock(monkeypatch: pytest.MonkeyPatch, 
     assert change.time_ms == expected_ms
     with pytest.raises(ValueError, match=r"is 8640\d s ahead of this host"):  # A majority can share the same error.
         admin_api.users(params | {"caller_ms": NOW_MS - DAY_MS})
-    admin_api.users({"kind": "remove", "name": "ann", "caller_ms": NOW_MS - DAY_MS})
+    admin_api.users({"kind": "delete", "name": "ann", "caller_ms": NOW_MS - DAY_MS})
     assert inputs.call.call_args.args[1].time_ms == NOW_MS - DAY_MS
 
 
 class FakeSegment(msgspec.Struct):
-    end_position: int
+    end: int
 
 
 def test_live_ui_recovers_from_backward_clock_step(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -66,4 +66,4 @@ def test_live_ui_recovers_from_backward_clock_step(monkeypatch: pytest.MonkeyPat
         body = live_ui.render_segments(Mock(args={b"after": [b"%d" % after]}, getHeader=lambda name: None)).body
         assert isinstance(body, bytes)
         after = wall_ms * 1000
-        assert json.loads(body)["reels"] == [{"end": after}]
+        assert json.loads(body)["segments"] == [{"end": after}]

@@ -177,4 +177,4 @@ def test_tls_attempt_on_plaintext_port_is_explained() -> None:
     attacker = server.accept()
     attacker.protocol.dataReceived(b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc")
     (reply,) = attacker.written_frames()
-    assert b"the beginning of TLS, but connections are in clear text here (security: clear)" in reply
+    assert b"received a TLS handshake, but TLS is disabled (security: plaintext)" in reply

@@ -59,7 +59,7 @@ NODE_ARGS = ("--config", "cluster.yml", "--node-id")
         pytest.param([*NODE_ARGS, "one"], '--node-id: "one" is not a number', id="non-numeric node ID"),
         pytest.param([*NODE_ARGS, "-1"], '--node-id: "-1" is not a number', id="negative node ID"),
         pytest.param(
-            [*NODE_ARGS, "2", "--listen", "7101"], '--listen: "7101" has no port; write host:port', id="listen"
+            [*NODE_ARGS, "2", "--listen", "7101"], '--listen: "7101" has no port; expected host:port', id="listen"
         ),
         pytest.param([*NODE_ARGS, "2", "--http", "h:0"], '--http: "h:0": port 0 is not in 1..65535', id="http"),
         pytest.param(
@@ -86,21 +86,23 @@ def test_invalid_command_line_is_usage_error(arguments: list[str], message: str)
 @pytest.mark.usefixtures("workdir")
 def test_promotion_hook_is_rejected_for_leaderless_engine() -> None:
     Path("epaxos.yml").write_text(make_config(1, engine="epaxos"))
-    with pytest.raises(UsageError, match="--on-lead is not supported by the epaxos engine"):
-        parse_options("--config", "epaxos.yml", "--node-id", "2", "--on-lead", "ip address add 192.0.2.10 dev eth0")
+    with pytest.raises(UsageError, match="--on-promote is not supported by the epaxos engine"):
+        parse_options("--config", "epaxos.yml", "--node-id", "2", "--on-promote", "ip address add 192.0.2.10 dev eth0")
 
 
 BAD_CONFIG_ERRORS = """\
-bad.yml:2: application: "bnk" is not known; did you mean "bank"?
+bad.yml:2: application: "bnk" is not a valid choice; did you mean "bank"?
 bad.yml:3: alpha: 0 is not in 1..65536
-bad.yml:4: nodes: there are no nodes; write 1, 3, 5, 7 or 9 of them (2F+1 nodes survive F failures)
+bad.yml:4: nodes: the list is empty; specify 1, 3, 5, 7 or 9 nodes (2F+1 nodes tolerate F failures)
 """
 
 
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        pytest.param([*NODE_ARGS, "4"], "cluster.yml: nodes: there is no node 4; the file has 1, 2, 3\n", id="no such node"),
+        pytest.param(
+            [*NODE_ARGS, "4"], "cluster.yml: nodes: unknown node 4; expected one of 1, 2, 3\n", id="no such node"
+        ),
         pytest.param(["-c", "no.yml", "-i", "1"], "no.yml: cannot be read: No such file or directory\n", id="no file"),
         pytest.param(["-c", "bad.yml", "-i", "1"], BAD_CONFIG_ERRORS, id="invalid config at startup"),
         pytest.param(["-c", "bad.yml", "--check"], BAD_CONFIG_ERRORS, id="invalid config with --check"),
@@ -111,20 +113,20 @@ bad.yml:4: nodes: there are no nodes; write 1, 3, 5, 7 or 9 of them (2F+1 nodes 
         ),
         pytest.param(
             [*NODE_ARGS, "1"],
-            "cluster.yml: node 1 has no data in %s/data/1. If it is new, add --first-start.\n"
-            "If the node has lost its data, add it back to the cluster with paxosctl members set "
-            "(docs/operations.md#change-the-members).\n",
+            "cluster.yml: node 1 has no data in %s/data/1. If it is new, add --init.\n"
+            "If the node has lost its data, add it back to the cluster with paxosctl member apply "
+            "(docs/operations.md#change-the-membership).\n",
             id="empty directory without --init",
         ),
         pytest.param(
-            [*NODE_ARGS, "2", "--first-start"],
-            "cluster.yml: cannot use --first-start: node 2 has data in %s/data/2 (node.db). "
+            [*NODE_ARGS, "2", "--init"],
+            "cluster.yml: cannot use --init: node 2 has data in %s/data/2 (node.db). "
             "Omit the option to restart it.\n",
             id="--init with existing data",
         ),
         pytest.param(
-            [*NODE_ARGS, "3", "--first-start"],
-            "cluster.yml: cannot use --first-start: %s/data/3 is not empty (node.db.new) but has no database. "
+            [*NODE_ARGS, "3", "--init"],
+            "cluster.yml: cannot use --init: %s/data/3 is not empty (node.db.new) but has no database. "
             "If initialization or `paxosctl restore` was interrupted, empty the directory and try again.\n",
             id="--init with partial data",
         ),
@@ -155,14 +157,14 @@ def test_node_overrides_are_applied(workdir: Path) -> None:
 def test_options_override_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Options, "environ", {"PAXOS_CONFIG": "cluster.yml", "PAXOS_NODE_ID": "2"})
     assert parse_options().node_id == 2
-    assert parse_options("--node-id", "1", "--first-start").node_id == 1
+    assert parse_options("--node-id", "1", "--init").node_id == 1
 
 
 @pytest.mark.usefixtures("workdir")
 def test_init_accepts_empty_directory() -> None:
     Path("data/3/node.db.new").unlink()
-    assert parse_options(*NODE_ARGS, "1", "--first-start")["first-start"]
-    assert parse_options(*NODE_ARGS, "3", "--first-start")["first-start"]
+    assert parse_options(*NODE_ARGS, "1", "--init")["init"]
+    assert parse_options(*NODE_ARGS, "3", "--init")["init"]
 
 
 def test_running_node_is_not_started_twice(workdir: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -270,7 +272,7 @@ def test_usage_error_in_subprocess(workdir: Path) -> None:
 @pytest.mark.integration
 @pytest.mark.parametrize(
     ("arguments", "message"),
-    [([], "paxosctl config make"), (["--bogus"], "--bogus not recognized"), (["--pidfile=1.pid"], "go before")],
+    [([], "paxosctl config generate"), (["--bogus"], "--bogus not recognized"), (["--pidfile=1.pid"], "go before")],
 )
 def test_twistd_errors_are_short(tmp_path: Path, arguments: list[str], message: str) -> None:
     code, out, err = run([*TWISTD, "paxosnode", *arguments], tmp_path)
@@ -283,8 +285,8 @@ def test_twistd_errors_are_short(tmp_path: Path, arguments: list[str], message: 
 def test_daemon_reports_a_port_conflict_before_creating_data(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         ports = [(listener.getsockname()[1], allocate_ports(1)[0])]
-        (tmp_path / "cluster.yml").write_text(make_config(0, ports=ports, extra_yaml="security: clear"))
-        code, _, err = run([*TWISTD, "paxosnode", "--node-id", "1", "--first-start"], tmp_path)
+        (tmp_path / "cluster.yml").write_text(make_config(0, ports=ports, extra_config="security: plaintext"))
+        code, _, err = run([*TWISTD, "paxosnode", "--node-id", "1", "--init"], tmp_path)
     assert code == 2
     assert "address already in use" in err
     assert not (tmp_path / "data").exists()
@@ -323,15 +325,17 @@ def test_help_of_both_commands(workdir: Path) -> None:
 @pytest.mark.integration
 def test_node_starts_logs_json_and_exits_on_sigterm(workdir: Path) -> None:
     port, http = allocate_ports(2)
-    Path("one.yml").write_text(make_config(0, ports=[(port, http)], extra_yaml=f"{RELAXED_CONFIG}security: clear"))
-    command = [*NODE_COMMAND, "--config", "one.yml", "--node-id", "1", "--first-start", "--json-log"]
+    Path("one.yml").write_text(
+        make_config(0, ports=[(port, http)], extra_config=f"{RELAXED_CONFIG}security: plaintext")
+    )
+    command = [*NODE_COMMAND, "--config", "one.yml", "--node-id", "1", "--init", "--json-log"]
     with subprocess.Popen(command, cwd=workdir, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as node:
         assert node.stdout is not None
         try:
             entries = []
             for line in node.stdout:
                 entries.append(json.loads(line))
-                if "this node leads" in entries[-1]["message"]:
+                if "became leader" in entries[-1]["message"]:
                     break
             with urllib.request.urlopen(f"http://127.0.0.1:{http}/readyz", timeout=10) as response:
                 assert (response.status, response.read()) == (200, b"ready\n")
@@ -344,28 +348,28 @@ def test_node_starts_logs_json_and_exits_on_sigterm(workdir: Path) -> None:
     assert not [entry for entry in entries if entry["level"] not in ("debug", "info")]
     code, _, err = run(command, workdir)
     assert code == 2
-    assert "one.yml: cannot use --first-start: node 1 has data in" in err
+    assert "one.yml: cannot use --init: node 1 has data in" in err
     Path("one.yml").write_text(
-        make_config(0, ports=[(port, http)], extra_yaml="security: clear").replace(
+        make_config(0, ports=[(port, http)], extra_config="security: plaintext").replace(
             "application: bank", "application: kv"
         )
     )
-    code, out, _ = run([argument for argument in command if argument != "--first-start"], workdir)
+    code, out, _ = run([argument for argument in command if argument != "--init"], workdir)
     assert code == 70
-    assert "was written with application bank (the configuration says kv). That cannot change" in out
+    assert "was written with application bank (configured: kv). These settings are immutable" in out
 
 
 @pytest.mark.integration
 def test_node_serves_while_stdout_is_blocked(workdir: Path) -> None:
     port, http = allocate_ports(2)
-    Path("one.yml").write_text(make_config(0, ports=[(port, http)], extra_yaml="security: clear"))
+    Path("one.yml").write_text(make_config(0, ports=[(port, http)], extra_config="security: plaintext"))
     read_fd, write_fd = os.pipe()
     os.set_blocking(write_fd, False)
     with contextlib.suppress(BlockingIOError):
         while os.write(write_fd, b"full\n" * 1000):  # Fill the pipe, like a terminal after Ctrl-S.
             pass
     os.set_blocking(write_fd, True)
-    command = [*NODE_COMMAND, "--config", "one.yml", "--node-id", "1", "--first-start"]
+    command = [*NODE_COMMAND, "--config", "one.yml", "--node-id", "1", "--init"]
     with subprocess.Popen(command, cwd=workdir, stdout=write_fd, stderr=write_fd) as node:
         os.close(write_fd)
         try:
@@ -375,7 +379,7 @@ def test_node_serves_while_stdout_is_blocked(workdir: Path) -> None:
                 time.sleep(0.05)
             with open(read_fd, errors="replace") as file:  # Start draining the pipe.
                 log = iter(file.readline, "")
-                assert next(line for line in log if "this node leads" in line)
+                assert next(line for line in log if "became leader" in line)
                 node.terminate()
                 assert list(log)[-1].endswith("Server Shut Down.\n")
             assert node.wait(10) == -signal.SIGTERM
@@ -395,13 +399,13 @@ def is_ready(http: int) -> bool:
 @pytest.mark.parametrize("log_args", [["--logfile=node.log"], []], ids=["to a file", "as a daemon"])
 def test_twistd_log_destination_is_respected(workdir: Path, log_args: list[str]) -> None:
     port, http = allocate_ports(2)
-    Path("one.yml").write_text(make_config(0, ports=[(port, http)], extra_yaml="security: clear"))
+    Path("one.yml").write_text(make_config(0, ports=[(port, http)], extra_config="security: plaintext"))
     twistd = [*TWISTD, *log_args, "--pidfile=node.pid", *(["-n"] if log_args else []), "paxosnode"]
-    command = [*twistd, "--config", "one.yml", "--node-id", "1", "--first-start"]
+    command = [*twistd, "--config", "one.yml", "--node-id", "1", "--init"]
     with subprocess.Popen(command, cwd=workdir) as process:
         log, pid = workdir / ("node.log" if log_args else "twistd.log"), workdir / "node.pid"
         deadline = time.monotonic() + 30
-        while not (log.exists() and "this node leads" in log.read_text()):
+        while not (log.exists() and "became leader" in log.read_text()):
             assert time.monotonic() < deadline
             time.sleep(0.05)
         os.kill(int(pid.read_text()), signal.SIGTERM)

@@ -29,33 +29,37 @@ wrong_server_test = partial(partial, tls.test_no_data_is_sent_to_wrong_server)
 MUTANTS: dict[str, tuple[Any, str, str, Callable[..., None]]] = {
     "any certificate is accepted as any node": (
         LocalNode.check_peer,
-        "(who.kind, who.name) != (NODE, str(hello.sender))",
+        "(principal.kind, principal.name) != (NODE, str(hello.sender))",
         "False",
         tls.test_peer_hello_must_match_certificate,
     ),
     "user with a numeric name is accepted as a node": (
         LocalNode.check_peer,
-        "(who.kind, who.name)",
-        "(NODE, who.name)",
+        "(principal.kind, principal.name)",
+        "(NODE, principal.name)",
         tls.test_peer_hello_must_match_certificate,
     ),
     "user certificate is accepted for a server": (
         Credentials.verify_node,
-        "who.kind != NODE or ",
+        "principal.kind != NODE or ",
         "",
-        wrong_server_test(server_name="ann", expected_node=None, message="it is user ann, not a node"),
+        wrong_server_test(
+            server_name="ann", expected_node=None, message="the certificate identifies user ann, not a node"
+        ),
     ),
     "node of another cluster is accepted": (
         Credentials.verify,
-        "who.cluster != self.who.cluster",
+        "principal.cluster != self.principal.cluster",
         "False",
         tls.test_same_ca_with_different_cluster_is_rejected,
     ),
     "data is sent before verification": (
         TlsProtocol._advance_handshake,
         "do_handshake()",
-        "do_handshake(); [*map(self._tls.write, self._held)]",
-        wrong_server_test(server_name="node-1", expected_node=2, message="it is node 1, not node 2"),
+        "do_handshake(); [*map(self._tls.write, self._pending_writes)]",
+        wrong_server_test(
+            server_name="node-1", expected_node=2, message="the certificate identifies node 1, not node 2"
+        ),
     ),
     "session resumption is enabled": (
         identity._make_context,
@@ -71,56 +75,56 @@ MUTANTS: dict[str, tuple[Any, str, str, Callable[..., None]]] = {
     ),
     "plaintext is accepted": (
         TlsServerFactory.wrap_protocol,
-        "_Accepted(",
-        "OpenPort.accept(",
+        "_TlsOnlyProtocol(",
+        "OptionalTlsServerFactory.wrap_protocol(",
         tls.test_plaintext_client_gets_plaintext_rejection,
     ),
     "invalid renewed certificate is fatal": (
-        vars(Identity)["papers"].fget,
+        vars(Identity)["credentials"].fget,
         "except IdentityError",
         "except ()",
         tls.test_certificates_are_reloaded_without_restart,
     ),
     "permissions apply before their slot": (
         ReplicatedState.apply,
-        "claimed = 0",
-        "claimed = 0; [self.users.apply(one) for one in commands if type(one) is UserChange]",
+        "fast_path_count = 0",
+        "fast_path_count = 0; [self.users.apply(entry) for entry in commands if type(entry) is UserChange]",
         users.test_permission_takes_effect_at_its_slot,
     ),
     "session ownership is not checked": (
         ClientStream.attach_session,
-        "user_of(client) != self.user",
+        "extract_user_id(client) != self.user_id",
         "False",
         clients.test_user_is_limited_to_own_sessions_and_disconnected_on_deletion,
     ),
     "permissions are cached": (
         UserTable.has_permission,
-        "rights = user.rights",
-        "rights = vars(self).setdefault(user.name, user.rights)",
+        "permissions = user.permissions",
+        "permissions = vars(self).setdefault(user.name, user.permissions)",
         users.test_forbidden_request_and_its_retries_are_rejected,
     ),
     "apply depends on token expiry": (
         UserTable.has_permission,
-        "user.rights is None",
-        "any(key.ends_ms < __import__('time').time() * 1000 for _, key in self.keys.items())",
+        "user.permissions is None",
+        "any(token.expires_ms < __import__('time').time() * 1000 for _, token in self.tokens.items())",
         users.test_decided_command_is_applied_despite_expired_token,
     ),
     "deleted user ID is reused": (
         UserTable._apply,
-        "known is not None and known.rights is not None:",
-        "known is not None:",
+        "existing is not None and existing.permissions is not None:",
+        "existing is not None:",
         users.test_recreated_user_gets_new_id_and_keeps_revocations,
     ),
     "usage is not rebuilt from a snapshot": (
         ReplicatedState.install_from,
-        "self.owners.derive()",
+        "self.quotas.rebuild_indexes()",
         "",
         quota.test_user_quota_does_not_affect_other_users,
     ),
     "user over quota cannot delete": (
         ReplicatedState._execute_if_allowed,
-        "self.application.adds(op)",
-        "(self.application.adds(op) or type(op).__name__ == 'Delete')",
+        "self.application.would_grow_state(op)",
+        "(self.application.would_grow_state(op) or type(op).__name__ == 'Delete')",
         quota.test_user_quota_does_not_affect_other_users,
     ),
 }

@@ -65,7 +65,7 @@ _reply_decoder = msgspec.msgpack.Decoder(
 
 def make_test_config(directory: Path, extra_config: str = RELAXED_CONFIG) -> Config:
     ports = allocate_ports(3)
-    lines = ["cluster: demo", "engine: multipaxos", "application: bank", "security: clear", extra_config, "nodes:"]
+    lines = ["cluster: demo", "engine: multipaxos", "application: bank", "security: plaintext", extra_config, "nodes:"]
     lines += [f"  - {{id: {i}, address: '{HOST}:{port}', data_dir: data-{i}}}" for i, port in enumerate(ports, 1)]
     return parse("\n".join(lines) + "\n", str(directory / "cluster.yml"))
 
@@ -160,7 +160,7 @@ class RawClient:
     def _send(self, seq: int, op: BankOp) -> None:
         self.sock.sendall(encode_frame(encode(Command(ClientId(self.client), -1, seq, seq, op))))
 
-    def next_position(self) -> Any:
+    def read_reply(self) -> Any:
         """Wait for the next frame, or return None if the node closes the connection."""
         is_closed = False
 
@@ -182,7 +182,7 @@ class RawClient:
 
     def read_result(self) -> BankResult:
         """Wait for the next frame, which must be a result."""
-        reply = self.next_position()
+        reply = self.read_reply()
         assert isinstance(reply, OpReply), reply
         return msgspec.convert(reply.result, BankResult)
 
@@ -195,7 +195,7 @@ def test_state_survives_leader_restart(cluster: InProcessCluster) -> None:
     cluster.wait_ready()
     leader = cluster.leader
     client = RawClient(cluster, leader)
-    assert isinstance(client.next_position(), ClientWelcome)
+    assert isinstance(client.read_reply(), ClientWelcome)
     for seq in range(1, 101):
         client.deposit(seq)
     assert [client.read_result().balance for _ in range(100)] == [10 * seq for seq in range(1, 101)]
@@ -205,7 +205,7 @@ def test_state_survives_leader_restart(cluster: InProcessCluster) -> None:
     cluster.wait_ready()
     assert cluster.leader not in (0, leader)
     client = RawClient(cluster, cluster.leader)
-    client.next_position()
+    client.read_reply()
     client.deposit(100)  # A retry must return the cached result.
     balances = [client.read_result().balance]
     while balances[-1] < 1000:  # Skip replies to earlier commands that the new leader recovered.
@@ -235,7 +235,7 @@ def test_flight_recorder_drops_abandoned_calls(cluster: InProcessCluster) -> Non
     cluster.start(1, 2, 3, init=True)
     cluster.wait_ready()
     client, recorder = RawClient(cluster, cluster.leader), cluster.nodes[cluster.leader].live_ui.recorder
-    assert isinstance(client.next_position(), ClientWelcome)
+    assert isinstance(client.read_reply(), ClientWelcome)
     client.deposit(1)
     client.read_result()
     assert recorder is not None
@@ -283,24 +283,24 @@ def test_follower_redirects_on_connect_and_on_request(cluster: InProcessCluster)
     cluster.wait_ready()
     follower = next(node for node in cluster.nodes if node != cluster.leader)
     client = RawClient(cluster, follower)
-    assert isinstance(client.next_position(), ClientWelcome)
+    assert isinstance(client.read_reply(), ClientWelcome)
     address = cluster.config.addresses[cluster.leader]  # type: ignore[index]
-    assert client.next_position() == Redirect(ClientId(7), 0, cluster.leader, address)  # type: ignore[arg-type]
+    assert client.read_reply() == Redirect(ClientId(7), 0, cluster.leader, address)  # type: ignore[arg-type]
     client.deposit(1)
-    assert client.next_position() == Redirect(ClientId(7), 1, cluster.leader, address)  # type: ignore[arg-type]
+    assert client.read_reply() == Redirect(ClientId(7), 1, cluster.leader, address)  # type: ignore[arg-type]
     client.close()
 
 
 def test_bootstrap_reports_missing_nodes(cluster: InProcessCluster) -> None:
     cluster.start(1, init=True)
     cluster.pump(lambda: cluster.nodes[1].components)
-    reason = "a new cluster begins when all its nodes are there: waiting for 2, 3"
+    reason = "bootstrap requires all nodes: waiting for 2, 3"
     assert cluster.nodes[1].not_ready_reason() == reason
     client = RawClient(cluster, 1)
-    assert isinstance(client.next_position(), ClientWelcome)
-    assert isinstance(client.next_position(), NoLeader)
+    assert isinstance(client.read_reply(), ClientWelcome)
+    assert isinstance(client.read_reply(), NoLeader)
     client.deposit(1)
-    reply = client.next_position()
+    reply = client.read_reply()
     assert isinstance(reply, NoLeader)
     assert reply.text == reason
 
@@ -312,10 +312,10 @@ def test_isolated_node_reports_missing_quorum(cluster: InProcessCluster) -> None
     cluster.start(1)
     cluster.pump(lambda: cluster.nodes[1].components)
     client = RawClient(cluster, 1)
-    assert isinstance(client.next_position(), ClientWelcome)
-    assert isinstance(client.next_position(), NoLeader)
+    assert isinstance(client.read_reply(), ClientWelcome)
+    assert isinstance(client.read_reply(), NoLeader)
     client.deposit(1)
-    assert isinstance(client.next_position(), NoLeader)
+    assert isinstance(client.read_reply(), NoLeader)
     assert cluster.nodes[1].not_ready_reason() == "no quorum: connected to 0 of 2 peers"
     client.close()
 
@@ -376,13 +376,13 @@ def test_node_with_lost_disk_is_fenced(cluster: InProcessCluster) -> None:
     directory = cluster.config.node(victim).data_dir
     directory.rename(directory.with_name("lost"))
     cluster.start(victim, init=True)
-    cluster.pump(lambda: "may not take part" in (cluster.nodes[victim].not_ready_reason() or ""))
-    assert "another data directory than before" in str(cluster.nodes[victim].not_ready_reason())
+    cluster.pump(lambda: "is fenced" in (cluster.nodes[victim].not_ready_reason() or ""))
+    assert "a different data directory than before" in str(cluster.nodes[victim].not_ready_reason())
     assert cluster.nodes[victim].inputs.driver.leader == NO_NODE
-    assert cluster.nodes[victim].inputs.driver.status()["role"] == "forgotten"
+    assert cluster.nodes[victim].inputs.driver.status()["role"] == "fenced"
     cluster.stop(victim)
     cluster.start(victim)
-    cluster.pump(lambda: "may not take part" in (cluster.nodes[victim].not_ready_reason() or ""))
+    cluster.pump(lambda: "is fenced" in (cluster.nodes[victim].not_ready_reason() or ""))
 
 
 def test_copied_data_directory_waits_for_all_peers_unless_trusted(cluster: InProcessCluster) -> None:
@@ -393,7 +393,7 @@ def test_copied_data_directory_waits_for_all_peers_unless_trusted(cluster: InPro
     directory.rename(directory.with_name("moved"))  # A rename alone would keep the file ID.
     shutil.copytree(directory.with_name("moved"), directory)
     cluster.start(1, 2)
-    cluster.pump(lambda: "is a copy" in (cluster.nodes[1].not_ready_reason() or "") and cluster.nodes[2].components)
+    cluster.pump(lambda: "was copied" in (cluster.nodes[1].not_ready_reason() or "") and cluster.nodes[2].components)
     cluster.pump(lambda: (cluster.nodes[1].not_ready_reason() or "").endswith("waiting for 3"))
     cluster.stop(1)
     cluster.create_node(1, runtime_options=RuntimeOptions(trust_copy=True)).startService()
@@ -417,7 +417,7 @@ def test_driver_exception_stops_only_its_node(cluster: InProcessCluster, method:
     cluster.wait_ready()
     leader = cluster.leader
     client = RawClient(cluster, leader)
-    client.next_position()
+    client.read_reply()
     victim = cluster.nodes[leader]
     driver = victim.inputs.driver
     if method == "on_persisted":  # Break the engine, since the driver's method may already be bound.
@@ -430,10 +430,10 @@ def test_driver_exception_stops_only_its_node(cluster: InProcessCluster, method:
         client.deposit(1)
     cluster.pump(lambda: leader in cluster.failures)
     assert cluster.failures[leader].startswith("internal error: ")
-    reply = client.next_position()
+    reply = client.read_reply()
     # The other two votes may already have decided the command.
     if method == "on_persisted" and reply is not None:
-        reply = client.next_position()
+        reply = client.read_reply()
     assert reply is None, "a failed node must not send replies"
     assert victim.not_ready_reason() == cluster.failures[leader]
     assert victim.port is None
@@ -453,7 +453,7 @@ def test_disk_failure_stops_node(cluster: InProcessCluster, monkeypatch: pytest.
         raise OSError(5, "Input/output error")
 
     client = RawClient(cluster, leader)
-    client.next_position()
+    client.read_reply()
     # Patch after connecting, because background writes also fail.
     monkeypatch.setattr(cluster.nodes[leader].store, "_write", fail)
     client.deposit(1)
@@ -492,7 +492,7 @@ def change_members(cluster: InProcessCluster, *nodes: int) -> None:
 
 def read_until(client: RawClient, kind: type[Any]) -> Any:
     """Return the next reply of type `kind`, skipping others."""
-    while not isinstance(reply := client.next_position(), kind):
+    while not isinstance(reply := client.read_reply(), kind):
         assert reply is not None, "the connection was closed"
     return reply
 
@@ -547,7 +547,7 @@ def test_replaced_node_does_not_dial_members(cluster: InProcessCluster) -> None:
     )
     leader.inputs.call(leader.inputs.driver.propose_reconfiguration, members)
     cluster.pump(lambda: all(service.inputs.driver.state.epoch == 1 for service in cluster.nodes.values()))
-    assert "a member with another data directory" in str(replaced.not_ready_reason())
+    assert "a member with a different data directory" in str(replaced.not_ready_reason())
     assert replaced.components is not None
     assert {link.phase for link in replaced.components.links.links.values()} == {LinkPhase.STOPPED}
     cluster.pump(lambda: leader.not_ready_reason() is None)
@@ -572,7 +572,7 @@ def test_command_after_reconfiguration_is_redirected_to_same_node(cluster: InPro
     cluster.start(1, 2, 3, init=True)
     cluster.wait_ready()
     client, driver = RawClient(cluster, cluster.leader), cluster.nodes[cluster.leader].inputs.driver
-    client.next_position()  # Skip the handshake reply.
+    client.read_reply()  # Skip the handshake reply.
     client.deposit(1)
     assert client.read_result().balance == 10
     initial_members = driver.join_guard.metadata.initial_members
@@ -581,7 +581,7 @@ def test_command_after_reconfiguration_is_redirected_to_same_node(cluster: InPro
     )
     driver.proposal_queue.propose()
     client.deposit(2)
-    while type(reply := client.next_position()) is MembershipUpdate:
+    while type(reply := client.read_reply()) is MembershipUpdate:
         pass
     assert (type(reply), reply.leader) == (Redirect, driver.node)
     client.deposit(2)
@@ -647,7 +647,7 @@ def test_admin_actions_execute_and_validate_parameters(cluster: InProcessCluster
 
     leader = cluster.leader
     client = RawClient(cluster, leader)
-    client.next_position()
+    client.read_reply()
     client.deposit(1)
     client.read_result()
     client.close()
@@ -684,17 +684,17 @@ def test_trace_stream_stops_when_idle(cluster: InProcessCluster, monkeypatch: py
     assert components is not None
     admin_api = make_admin_api(cluster, cluster.leader)
     with pytest.raises(ValueError, match="invalid trace stream ID or cursor"):
-        admin_api.watch({"told": "all"})
+        admin_api.watch({"total_lines": "all"})
     initial = admin_api.watch({})
     client = RawClient(cluster, cluster.leader)
-    client.next_position()
+    client.read_reply()
     client.deposit(1)
     client.read_result()
     client.close()
-    trace = admin_api.watch({"watch": initial.stream_id, "told": initial.total_lines})
+    trace = admin_api.watch({"stream_id": initial.stream_id, "total_lines": initial.total_lines})
     assert {line.kind for line in trace.lines} >= {"Accept", "decided"}
     monkeypatch.setattr(trace_stream, "IDLE_TIMEOUT_S", 0.01)  # Takes effect at the next poll.
-    replayed = admin_api.watch({"watch": "another", "told": 10**9})
+    replayed = admin_api.watch({"stream_id": "another", "total_lines": 10**9})
     assert [line.text for line in replayed.lines][: len(trace.lines)] == [line.text for line in trace.lines]
     cluster.pump(lambda: len(components.links.send_hooks) == 1)  # Only the flight recorder's hook remains.
     assert (components.driver.on_applied, cluster.nodes[cluster.leader].events.event_log.listener) == (None, None)

@@ -68,7 +68,7 @@ class FakeNode:
 
     def _run(self, command: str, environment: dict[str, str]) -> Deferred[Any]:
         finished: Deferred[Any] = Deferred()
-        self.commands.append((command, environment["PAXOS_LEADS"], finished))
+        self.commands.append((command, environment["PAXOS_IS_LEADER"], finished))
         return finished
 
     def commands_run(self) -> list[tuple[str, str]]:
@@ -148,8 +148,8 @@ class FakeProcessReactor(Clock):
 def test_hook_finishes_when_shell_exits(exit_reason: Exception, code: int) -> None:
     """Leave the pipes open, as a background child would."""
     reactor = FakeProcessReactor()
-    command = ShellCommand(reactor, "announce &", {"PAXOS_LEADS": "1"})
-    assert reactor.spawn_args[1:] == ("/bin/sh", ["/bin/sh", "-c", "announce &"], {"PAXOS_LEADS": "1"})
+    command = ShellCommand(reactor, "announce &", {"PAXOS_IS_LEADER": "1"})
+    assert reactor.spawn_args[1:] == ("/bin/sh", ["/bin/sh", "-c", "announce &"], {"PAXOS_IS_LEADER": "1"})
     results: list[Any] = []
     command.finished.addCallback(results.append)
     command.childDataReceived(1, b"x" * HOOK_OUTPUT_BYTES_MAX)
@@ -205,7 +205,7 @@ def test_only_initial_multipaxos_leader_may_skip_slots() -> None:
 def test_proposer_skips_slots_until_deposed() -> None:  # [scenario 4]
     proposer = Proposer(NodeId(3), 3, alpha=16)
     proposer.skipped_slots = frozenset({0, 3, 4})  # type: ignore[arg-type]
-    proposer.prepare_reconfiguration()
+    proposer.prepare()
     for sender in (1, 3):
         proposer.handle_promise(Promise(NodeId(3), NodeId(sender), proposer.crnd, ()))  # type: ignore[arg-type]
     proposer.propose(Batch(b"\x01\x02\x03\x04", 4))

@@ -255,5 +255,5 @@ def test_lookup_recovers_from_thread_start_failure(
 
 def test_blocking_resolve_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "resolve_async", lambda host, callback: None)
-    with pytest.raises(NameResolutionError, match="no name server has answered"):
+    with pytest.raises(NameResolutionError, match="DNS lookup timed out"):
         resolve("db", 0.01)

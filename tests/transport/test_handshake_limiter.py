@@ -95,7 +95,7 @@ def test_cost_of_idle_connections(port: TlsPortHarness, count: int, reason: Exce
     ],
 )
 def test_exemptions(port: TlsPortHarness, principal: Principal | None, duration_s: float, is_charged: bool) -> None:
-    port.users.apply(UserChange("", 5, "log-out", "operator"))
+    port.users.apply(UserChange("", 5, "revoke", "operator"))
     assert port.flood(400, principal, duration_s) == 400
     assert port.is_throttled() is is_charged
 

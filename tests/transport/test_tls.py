@@ -161,9 +161,9 @@ def test_mutually_authenticated_peers_exchange_encrypted_data(certs: Path) -> No
 @pytest.mark.parametrize(
     ("server_name", "expected_node", "message"),
     [
-        pytest.param("node-1", 2, "it is node 1, not node 2", id="wrong node"),
-        pytest.param("ann", None, "it is user ann, not a node", id="user instead of any node"),
-        pytest.param("ann", 1, "it is user ann, not node 1", id="user instead of expected node"),
+        pytest.param("node-1", 2, "the certificate identifies node 1, not node 2", id="wrong node"),
+        pytest.param("ann", None, "the certificate identifies user ann, not a node", id="user instead of any node"),
+        pytest.param("ann", 1, "the certificate identifies user ann, not node 1", id="user instead of expected node"),
     ],
 )
 def test_no_data_is_sent_to_wrong_server(
@@ -186,7 +186,7 @@ def test_revocation_during_handshake_is_enforced(certs: Path) -> None:
     for reporter in "2", "3":
         ann.revoke([1], reporter)
     connection.pump()
-    assert (client.close_reason, server.received) == ("it is node 1, whose certificate was taken back", b"")
+    assert (client.close_reason, server.received) == ("the certificate of node 1 has been revoked", b"")
 
 
 def test_session_tickets_are_disabled(certs: Path) -> None:
@@ -196,18 +196,15 @@ def test_session_tickets_are_disabled(certs: Path) -> None:
 
 def test_same_cluster_name_with_different_ca_is_rejected(certs: Path, other_certs: Path) -> None:
     client, server, _ = connect_tls(certs / "ann.crt", other_certs / "node-1.crt")
-    assert (
-        client.close_reason
-        == "its certificate was signed by another authority than ours: it belongs to another cluster"
-    )
-    assert server.close_reason.startswith("it does not accept our certificate")
+    assert client.close_reason == "the remote certificate was signed by a different CA and belongs to another cluster"
+    assert server.close_reason.startswith("the remote end rejected our certificate")
     assert server.received == b""
 
 
 def test_same_ca_with_different_cluster_is_rejected(certs: Path) -> None:
     credentials = load_credentials(certs / "ann.crt")
     certificate = {"subjectAltName": (("URI", "spiffe://other/node/1"),), "notAfter": "Jan  1 00:00:00 2090 GMT"}
-    with pytest.raises(identity.AuthenticationError, match="it belongs to cluster other, not to demo-"):
+    with pytest.raises(identity.AuthenticationError, match="the certificate belongs to cluster other, not to demo-"):
         credentials.verify(certificate)
 
 
@@ -225,9 +222,9 @@ def test_expired_certificates(
     _, server, _ = connect_tls(tmp_path / f"{name}.crt", tmp_path / "node-2.crt")
     assert (server.received == SECRET) is is_accepted
     if not is_accepted:
-        assert "ended on" in server.close_reason
-        assert "paxosctl certs renew" in server.close_reason
-    assert "ended on" in load_credentials(tmp_path / f"{name}.crt").expiry_warning
+        assert "expired on" in server.close_reason
+        assert "paxosctl cert renew" in server.close_reason
+    assert "expired on" in load_credentials(tmp_path / f"{name}.crt").expiry_warning
 
 
 def test_peer_hello_must_match_certificate(certs: Path) -> None:
@@ -267,7 +264,7 @@ def test_tls_client_reports_plaintext_server(certs: Path) -> None:
     Loopback(TlsClientFactory(client_factory, Identity(certs / "ann.crt")), server_factory)
     assert (
         client.close_reason
-        == "it does not speak TLS: another program listens there, or its cluster.yml says security: clear"
+        == "the remote end does not use TLS; it is another program, or its cluster.yml has security: plaintext"
     )
 
 
@@ -429,8 +426,8 @@ def test_certificates_are_reloaded_without_restart(tmp_path: Path, monkeypatch: 
         before.principal.uri
     ] * 2
     error, warning = warnings
-    assert warning.startswith(f"{tmp_path}/node-1.crt ends on "), "expected a single expiry warning"
-    assert error.startswith(f"new certificates are not used: {tmp_path}/node-1.crt")
+    assert warning.startswith(f"{tmp_path}/node-1.crt expires on "), "expected a single expiry warning"
+    assert error.startswith(f"ignoring new certificates: {tmp_path}/node-1.crt")
 
 
 def test_new_key_is_loaded_after_mode_is_fixed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -476,7 +473,7 @@ def test_unusable_new_certificate_is_ignored(
     before = local_identity.credentials
     corrupt(tmp_path)
     assert local_identity.credentials is before
-    assert warnings[0].startswith(f"new certificates are not used: {tmp_path}/node-1.")
+    assert warnings[0].startswith(f"ignoring new certificates: {tmp_path}/node-1.")
 
 
 def make_key_world_readable(directory: Path) -> None:
@@ -501,8 +498,8 @@ def replace_ca(directory: Path) -> None:
     ("corrupt", "message"),
     [
         (make_key_world_readable, "operator.key is accessible to other users (mode 0644); run: chmod 600 "),
-        (remove_ca, "ca.crt does not exist; where the cluster was made, type: paxosctl certs make"),
-        (swap_key, "operator.key is not the key of "),
+        (remove_ca, "ca.crt does not exist; run `paxosctl cert issue`"),
+        (swap_key, "operator.key does not match "),
         (replace_ca, "operator.crt was not signed by "),
     ],
     ids=lambda value: value.__name__.replace("_", " ") if callable(value) else "",
@@ -532,14 +529,14 @@ def test_revocation_list_tolerates_missing_newline(tmp_path: Path) -> None:
 def test_corrupt_revocation_list_raises(tmp_path: Path, contents: bytes) -> None:
     issue_certificates(tmp_path, "demo", {})
     (tmp_path / "ca.revoked").write_bytes(contents)
-    with pytest.raises(IdentityError, match=r"ca\.revoked is damaged"):
+    with pytest.raises(IdentityError, match=r"ca\.revoked is malformed"):
         load_credentials(tmp_path / "ca.crt")
 
 
 def test_default_identity_selection(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("PAXOS_IDENTITY", raising=False)
     issue_certificates(tmp_path, "demo", {1: []}, ["ann", "ben"])
-    with pytest.raises(IdentityError, match=r"holds ann.crt, ben.crt; say which one is yours: PAXOS_IDENTITY="):
+    with pytest.raises(IdentityError, match=r"contains ann.crt, ben.crt; select one, for example with PAXOS_IDENTITY="):
         load_client_identity(tmp_path)
     assert str(load_client_identity(tmp_path, str(tmp_path / "ben.crt")).credentials.principal) == "user ben"
     (tmp_path / "ben.key").unlink()
@@ -547,7 +544,7 @@ def test_default_identity_selection(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     (tmp_path / "ann.key").unlink()
     assert str(load_client_identity(tmp_path).credentials.principal) == "node 1", "the node certificate is the fallback"
     (tmp_path / "node-1.key").unlink()
-    with pytest.raises(IdentityError, match="holds no certificate whose key you may read"):
+    with pytest.raises(IdentityError, match="contains no certificate with a readable key"):
         load_client_identity(tmp_path)
 
 
@@ -557,7 +554,7 @@ def test_only_missing_or_expiring_certificates_are_issued(tmp_path: Path, monkey
     monkeypatch.setattr(ca, "RENEWAL_THRESHOLD_DAYS", 400)
     assert issue_certificates(tmp_path, "demo", {1: []}) == ["node-1", "ann", "operator"]
     (tmp_path / "ca.key").unlink()
-    with pytest.raises(IdentityError, match="make certificates where the cluster was made"):
+    with pytest.raises(IdentityError, match="issue certificates on the host that has the CA key"):
         issue_certificates(tmp_path, "demo", {1: []})
 
 

@@ -169,7 +169,7 @@ class ClientMetrics(Protocol):
 
 
 class ClientPort:
-    """The server side of the client protocol. Implements the driver's `Clients` interface.
+    """The server side of the client protocol. Implements the driver's `ReplySink` interface.
 
     Args:
         local_node: The properties against which handshakes are checked.
@@ -527,7 +527,7 @@ class ClientPort:
 
     def on_application_error(self, error: Exception, context: object) -> None:
         """Count and log an exception from an application hook that inspects a request or result."""
-        self.metrics.application_failures["answer"] += 1
+        self.metrics.application_failures["reply"] += 1
         _log.error("application raised an exception (reply): {text}", text=format_failure(error, context))
 
     def reply(self, client: int, reply: Reply) -> None:

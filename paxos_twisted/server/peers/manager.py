@@ -223,7 +223,7 @@ class PeerManager:
     @property
     def has_epoch_mismatch(self) -> bool:
         """Whether a peer rejected this node because their epochs or forced recovery IDs differ."""
-        return any(link.rejection_code in ("epoch", "rescue") for link in self.links.values())
+        return any(link.rejection_code in ("epoch", "forced-recovery") for link in self.links.values())
 
     def conflicting_cluster(self, *, bootstrapped_empty: bool) -> str:
         """Describe a running cluster that should serve clients instead of this one, or return an empty string.
@@ -233,7 +233,7 @@ class PeerManager:
                 of an older cluster that lost their disks.
         """
         for node, link in self.links.items():
-            if link.rejection_code == "rescue":
+            if link.rejection_code == "forced-recovery":
                 return f"rejected by node {node}: {link.rejection}"
         if not bootstrapped_empty or self.local_node.epoch:
             return ""

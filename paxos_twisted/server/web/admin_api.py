@@ -218,10 +218,7 @@ class AdminApi:
         components = self._require_running(params)
         if components.driver.join_guard.metadata.initial_members and epoch != components.driver.state.epoch:
             raise AdminRequestError(f"node {components.driver.node} is in epoch {components.driver.state.epoch}")
-        return {
-            "is_ready": self._reconfiguration is None
-            or self._reconfiguration.prepare(components, new_members)
-        }
+        return {"is_ready": self._reconfiguration is None or self._reconfiguration.prepare(components, new_members)}
 
     def members(self, params: dict[str, Any]) -> dict[str, Any]:
         """Propose a reconfiguration.

@@ -39,7 +39,7 @@ DATA_ACTIONS: Final = ("watch", "backup", "archive")
 ARCHIVE_GRACE_MS: Final = 60_000
 """Time for which a removed node serves the end of its log to archivers, since new members may lack it."""
 
-OMITTED_PARAMS: Final = ("key", "issued_ms", "caller_ms")
+OMITTED_PARAMS: Final = ("token_hash", "issued_ms", "caller_ms")
 """Parameters to omit from the audit log, because they are secret or uninformative."""
 
 AUDIT_TEXT_LENGTH_MAX: Final = 300

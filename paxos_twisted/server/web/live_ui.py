@@ -61,7 +61,7 @@ class LiveUi:
 
     def endpoints(self) -> dict[str, HttpEndpoint]:
         """Return the endpoints, keyed by path."""
-        return {"live": HttpEndpoint("GET", self.render_page), "reels": HttpEndpoint("GET", self.render_segments)}
+        return {"live": HttpEndpoint("GET", self.render_page), "segments": HttpEndpoint("GET", self.render_segments)}
 
     def render_page(self, request: Request) -> HttpResponse:
         """Render the UI, with a content security policy that allows connections only to the cluster's nodes."""
@@ -85,7 +85,7 @@ class LiveUi:
         if self.recorder is not None and b"minute" in (request.args or {}):
             newest = self.recorder.take_sample(peek=True)
             return self._make_response(
-                request, newest.end_position, [*self._samples, msgspec.json.encode(newest)], include_events=True
+                request, newest.end, [*self._samples, msgspec.json.encode(newest)], include_events=True
             )
         argument = (request.args or {}).get(b"after", [b"0"])[0]
         after_us = int(argument) if argument.isdigit() and len(argument) < MICROSECONDS_DIGITS_MAX else 0
@@ -108,16 +108,22 @@ class LiveUi:
         now_us, segments = to_wall_time_ns(time.monotonic_ns()) // 1000, b",".join(encoded_segments)
         events = msgspec.json.encode(self.recorder.all_events() if include_events and self.recorder is not None else [])
         fault = msgspec.json.encode("" if self.recorder is None else action_for_rules(self.recorder.fault_rules()))
-        body = b'{"now":%d,"told":%d,"trouble":%s,"story":%s,"reels":[%s]}' % (now_us, end_us, fault, events, segments)
+        body = b'{"now":%d,"complete_until":%d,"fault":%s,"event_history":%s,"segments":[%s]}' % (
+            now_us,
+            end_us,
+            fault,
+            events,
+            segments,
+        )
         return HttpResponse(200, "application/json", body, self._cors_headers(request))
 
     def _cache_segment(self, segment: RecordingSegment) -> None:
         # After a backward clock step, old segments would be resent on every poll.
-        if self._segments and segment.end_position < self._segments[-1][0]:
+        if self._segments and segment.end < self._segments[-1][0]:
             self._segments.clear()
             self._cached_bytes = 0
         encoded = msgspec.json.encode(segment)
-        self._segments.append((segment.end_position, encoded))
+        self._segments.append((segment.end, encoded))
         self._cached_bytes += len(encoded)
         while self._cached_bytes > SEGMENT_CACHE_BYTES_MAX and len(self._segments) > 1:
             self._cached_bytes -= len(self._segments.popleft()[1])

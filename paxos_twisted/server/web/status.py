@@ -80,7 +80,7 @@ def _build_status(state_hash: StateHash, node: "NodeService", components: NodeCo
             "up": driver.join_guard.is_established(peer),
             "rtt_ms": link.rtt_ms(),
             "dropped": sum(link.dropped.values()),
-            "trouble": link.connect_error,
+            "error": link.connect_error,
         }
         for peer, link in links.links.items()
     }
@@ -107,16 +107,16 @@ def _build_status(state_hash: StateHash, node: "NodeService", components: NodeCo
         "leader_changes": node.events.leader_changes,
         "state_hash": {"slot": state_hash.slot, "digest": state_hash.digest, "coverage": state_hash.coverage},
         "faults": None if links.faults is None else [format_rule(rule) for rule in links.faults.rules],
-        "identity": driver.join_guard.storage_id,
+        "storage_id": driver.join_guard.storage_id,
         "epoch": driver.join_guard.metadata.epoch,
         "format": driver.state.application.format,
         "newest_format": LATEST_FORMAT,
         "settings": config.shared.digest_without_members(),
-        "rescue": driver.join_guard.metadata.forced_recovery_id,
+        "recovery_id": driver.join_guard.metadata.forced_recovery_id,
         "address": str(config.node(node.node).address),
         "http": str(config.node(node.node).http or ""),
         "members": _list_members(config, driver),
-        "later_members": _to_member_statuses(node.last_known_members.get_members(driver.join_guard.metadata)),
+        "last_known_members": _to_member_statuses(node.last_known_members.get_members(driver.join_guard.metadata)),
         "since_ms": node.reconfiguration.join_times_ms(),
         "learner": node.reconfiguration.learner_status(),
         "findings": [*node.recovery_warnings, *driver.join_guard.list_problems(), *links.rejections()],

@@ -148,7 +148,7 @@ def test_json_client_receives_json_lines() -> None:
     welcome, result_line, error_line = b"".join(client.written).splitlines()
     assert welcome == b'[101,2,"demo",1,99,1024,true]'
     assert result_line == b'[2,7,1,[1,"dg=="]]'
-    assert error_line.startswith(b'[7,"this line is no message')
+    assert error_line.startswith(b'[7,"invalid or unexpected JSON message')
     assert client.is_half_closed
 
 
@@ -197,7 +197,7 @@ def test_user_is_limited_to_own_sessions_and_disconnected_on_deletion() -> None:
     legitimate.feed_frames(deposit_request(client=make_session_id(1, 7)))
     server.end_turn()
     assert len(server.requests.submitted) == 1
-    server.clients.users.apply(UserChange("", 9, "remove", "ann"))
+    server.clients.users.apply(UserChange("", 9, "delete", "ann"))
     assert (legitimate.is_half_closed, operator.is_half_closed) == (True, False), "revocation must be immediate"
     assert rejection_reason(connect_as_ann()) == "certificate"
 
@@ -206,7 +206,7 @@ def test_members_are_not_announced_as_revoked() -> None:
     """Simulate a restored cluster that reuses a node ID revoked in the original cluster."""
     server = ServerHarness()
     for node in NODE_2, 4:
-        server.clients.users.apply(UserChange("", 1, "log-out", f"node-{node}"))
+        server.clients.users.apply(UserChange("", 1, "revoke", f"node-{node}"))
     assert read_handshake(server.accept_client()).later_frames == [encode(MembershipUpdate((), revoked=(4,)))]
 
 
@@ -223,8 +223,12 @@ def test_token_and_password_authentication_with_lockout_and_revocation() -> None
         )
 
     users.apply(UserChange("", 1, "set", "ann"))
-    for kind, token, ends_ms in ("token", "ann:a", 1 << 50), ("token", "ann:old", 1), ("password", "ann:password", 0):
-        users.apply(UserChange("", 2, kind, "ann", (), hash_token(token), ends_ms))  # type: ignore[arg-type]
+    for kind, token, expires_ms in (
+        ("token", "ann:a", 1 << 50),
+        ("token", "ann:old", 1),
+        ("password", "ann:password", 0),
+    ):
+        users.apply(UserChange("", 2, kind, "ann", (), hash_token(token), expires_ms))  # type: ignore[arg-type]
     assert log_in("") == "authentication requires a certificate for this cluster or a token"
     assert [log_in("ann:a"), log_in("ann:password")] == ["user 1"] * 2
     assert log_in("ann:old") == "token for ann expired on 1 January 1970"
@@ -242,7 +246,7 @@ def test_token_and_password_authentication_with_lockout_and_revocation() -> None
     server.clock.advance(60)
     assert log_in("ann:password") == "user 1"
     token_client = server.accept_client(ANONYMOUS, token="ann:a")
-    users.apply(UserChange("", 3, "log-out", "ann"))
+    users.apply(UserChange("", 3, "revoke", "ann"))
     assert token_client.is_half_closed
     assert log_in("ann:a") == log_in("ann:password") == "invalid or revoked password or token for ann"
 
@@ -445,7 +449,7 @@ def test_large_replies_are_sent_individually() -> None:
         pytest.param(encode_batch(*[deposit_request(1)] * (REQUEST_BATCH_MAX + 1)), id="too many"),
         pytest.param(b"\xdc\x00\x02\x0d\x91" + deposit_request(1), id="non-canonical encoding"),
         pytest.param(
-            encode_batch(*(deposit_request(1, client=client_id) for client_id in range(1, SESSIONS_PER_CONNECTION_MAX + 1))),
+            encode_batch(*(deposit_request(1, client=index) for index in range(1, SESSIONS_PER_CONNECTION_MAX + 1))),
             id="too many sessions",
         ),
     ],
@@ -516,7 +520,7 @@ def test_label_hook_exception_does_not_affect_other_clients() -> None:
     server.end_turn()
     assert [type(reply) for reply in replies(client)] == [ProtocolError]
     assert [type(reply) for reply in replies(other)] == [OpReply]
-    assert server.metrics.application_failures == {"answer": 2}
+    assert server.metrics.application_failures == {"reply": 2}
 
 
 def test_framing_error_is_reported_to_client() -> None:

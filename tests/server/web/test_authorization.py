@@ -19,7 +19,7 @@ def test_removed_node_serves_archivers_only_during_grace_period(monkeypatch: pyt
     components.driver.join_guard.metadata = NodeMetadata(fence_reason="removed from the cluster")
     tail = components.driver.tail = LogTail(NO_SLOT, Mock(), Mock())
     tail.add(0, Mock(slot=0, count=1, body=b"reconfiguration"))
-    tail.closed_logs = tail.end_position(Slot(0), Slot(0))
+    tail.closed_logs = tail.close_epoch(Slot(0), Slot(0))
     authorizer = Authorizer(lambda: components, Mock(), UserTable)
     monkeypatch.setattr("time.monotonic_ns", lambda: ARCHIVE_GRACE_MS * 1_000_000)
     authorizer.check(ann, "", "archive")
