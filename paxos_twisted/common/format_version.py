@@ -19,13 +19,11 @@ from typing import Final
 
 from paxos_twisted import __version__
 
-OLDEST_FORMAT: Final = 3
+OLDEST_FORMAT: Final = 5
 """Oldest format that this release can read."""
 
-USERS_FORMAT: Final = 4
-"""First format with users and permissions."""
-
-LATEST_FORMAT: Final = 4
+LATEST_FORMAT: Final = 5
+"""Format of newly created clusters."""
 
 
 def describe_incompatibility(format_version: int) -> str:

@@ -16,7 +16,7 @@ _INVISIBLE_CHARS: Final = frozenset("\u034f\u115f\u1160\u17b4\u17b5\u2800\u3164\
 """Letters and combining marks that count as printable but have no visible glyph."""
 
 _CSI_SEQUENCE: Final = re.compile("(\x1b\\[[0-?]*[ -/]*[@-~])")
-"""Control sequence for colors or cursor movement. [ECMA-48, 5.4]"""
+"""Control sequence for colors or cursor movement [ECMA-48, 5.4]."""
 
 
 def escape_control_chars(text: str, keep: str = "") -> str:

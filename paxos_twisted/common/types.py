@@ -9,10 +9,10 @@ ClientId = NewType("ClientId", int)
 """Random, never reused ID of a client session. It also encodes the session's user ID."""
 
 Slot = int
-"""Zero-based position in the log. [Paxos Made Simple, section 3]"""
+"""Zero-based position in the log [Paxos Made Simple, section 3]."""
 
 Round = int
-"""Totally ordered round number. Each round belongs to one proposer. [Paxos Made Simple, section 2.2]"""
+"""Totally ordered round number. Each round belongs to one proposer [Paxos Made Simple, section 2.2]."""
 
 NO_ROUND: Round = -1
 """Sentinel that is lower than every valid round."""

@@ -119,7 +119,7 @@ class UserChange(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False, 
     """Random value that matches the outcome to the waiting admin request."""
     time_ms: int
     """Time of the request in Unix milliseconds."""
-    kind: Literal["set", "remove", "log-out", "password", "token", "limit", "weigh"]
+    kind: Literal["set", "delete", "revoke", "password", "token", "quota", "usage"]
     name: str
     permissions: tuple[str, ...] = ()
     """For "set": the user's complete new permissions."""
@@ -128,9 +128,9 @@ class UserChange(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False, 
     expires_ms: int = 0
     """For "token": the expiry time in Unix milliseconds."""
     quota_bytes: int = 0
-    """For "set-quota": the user's quota, or 0 for half of the state quota."""
+    """For "quota": the user's quota, or 0 for half of the state quota."""
     issued_ms: tuple[int, ...] = ()
-    """For "revoke-credentials" and "delete": the known issue times of the user's certificates.
+    """For "revoke" and "delete": the known issue times of the user's certificates.
 
     All certificates issued before `time_ms` are revoked. This list also covers those postdated by a fast clock.
     """
@@ -140,7 +140,7 @@ class UserChange(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False, 
     op: ClassVar[None] = None
 
 
-RECOMPUTE_USAGE = msgspec.msgpack.encode(UserChange("", 0, "weigh", ""))
+RECOMPUTE_USAGE = msgspec.msgpack.encode(UserChange("", 0, "usage", ""))
 """Encoded command that makes all replicas recompute quota usage at the same point."""
 
 InternalCommand = Barrier | Reconfiguration | UserChange

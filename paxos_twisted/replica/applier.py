@@ -63,7 +63,7 @@ class Applier:
         if driver.on_applied is not None:
             driver.call_guarded("log", driver.on_applied, slot, commands)
         if self.subscriptions is not None and self.subscriptions.has_subscribers:
-            driver.call_guarded("feed", self.subscriptions.on_applied, commands, results)
+            driver.call_guarded("subscription", self.subscriptions.on_applied, commands, results)
         driver.clients.send_results(commands, results)
 
     def report_failures(self) -> None:

@@ -346,7 +346,7 @@ class Driver:
             "leader_address": self.addresses.get(self.leader),
             "adu": engine.adu,
             "applied": state.applied,
-            "snapshot": None if snapshot is None else {"slot": snapshot.slot, "pieces": snapshot.chunk_count},
+            "snapshot": None if snapshot is None else {"slot": snapshot.slot, "chunks": snapshot.chunk_count},
             "sessions": len(state.sessions),
             "commands": {
                 "applied": state.commands_applied,
@@ -486,7 +486,7 @@ class Driver:
         self.reads.flush(max(self.applier.remaining_budget, self.limits.apply_cost_per_turn // 4))
         self.applier.report_failures()
         if self.applier.subscriptions is not None:
-            self.call_guarded("feed", self.applier.subscriptions.push)
+            self.call_guarded("subscription", self.applier.subscriptions.push)
         if self.apply_queue.command_count or self.reads.has_ready_reads:
             self.host.flush_soon()
 
@@ -547,7 +547,7 @@ class Driver:
         """Shut down the engine and notify the host after a reconfiguration has been applied."""
         # Ticking and resigning announce the final decisions to peers immediately.
         self.engine.on_tick(self.now_ms)
-        self.engine.resign("sealed")
+        self.engine.resign("reconfigured")
         output = self.engine.take_output()
         output.returned.clear()  # The host redirects these clients to the next epoch.
         self._process_output(output)

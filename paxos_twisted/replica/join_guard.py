@@ -1,4 +1,4 @@
-"""The join protocol, which keeps a node that has lost durable state out of consensus. [rule 53]
+"""The join protocol, which keeps a node that has lost durable state out of consensus [rule 53].
 
 A node is in one of three states::
 
@@ -66,9 +66,9 @@ WAIT_WARNING_DELAY_MS = 2000
 class JoinState(Enum):
     """A node's state in the join protocol."""
 
-    JOINING = "asking"
+    JOINING = "joining"
     MEMBER = "member"
-    FENCED = "forgotten"
+    FENCED = "fenced"
 
 
 class PeerJoinState:
@@ -334,8 +334,8 @@ class JoinGuard:
                 f"that it is current: waiting for {pending_nodes}"
             )
         is_complete = not self.metadata.initial_members and all(peer.last_received for peer in self._peers.values())
-        if is_complete and (bootstrap_blocker := self._bootstrap_blocker()):
-            return bootstrap_blocker
+        if is_complete and (blocker := self._bootstrap_blocker()):
+            return blocker
         if not pending_nodes:
             return "bootstrap requires agreement from all nodes; check the status of the other nodes"
         return f"bootstrap requires all nodes: waiting for {pending_nodes}"

@@ -119,7 +119,7 @@ class LogTail:
             return None
         return [run for _, run in self._runs[bisect_right(self._runs, slot, key=_get_last_slot) :]]
 
-    def end_position(self, last_slot: Slot, next_start_slot: Slot) -> tuple[ClosedLog, ...]:
+    def close_epoch(self, last_slot: Slot, next_start_slot: Slot) -> tuple[ClosedLog, ...]:
         """Return the closed logs that the next epoch's tail inherits, ending this one at `last_slot`."""
         # Later runs were never applied.
         runs = self._runs[: bisect_right(self._runs, last_slot, key=lambda timed_run: timed_run[1].slot)]

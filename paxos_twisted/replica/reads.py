@@ -1,4 +1,4 @@
-"""Linearizable reads that bypass the log, using the ReadIndex protocol. [rule 39]
+"""Linearizable reads that bypass the log, using the ReadIndex protocol [rule 39].
 
 A read passes through these stages::
 
@@ -213,7 +213,7 @@ class ReadCoordinator:
         )
 
     def _execute(self, batch: ReadBatch) -> None:
-        read, wall_time_ms = self._state.scan, self._wall_time_ms
+        read, wall_time_ms = self._state.read, self._wall_time_ms
         results = [read(request.op, request.client, wall_time_ms) for request in batch.reads]
         self.reads_served += len(results)
         batch.send_results(results)

@@ -145,7 +145,7 @@ def _issue_certificate(directory: Path, name: str, path: str, hosts: list[str], 
     assert isinstance(ca_key, ec.EllipticCurvePrivateKey)
     private_key = ec.generate_private_key(ec.SECP256R1())
     uri = f"{_get_uri(ca_certificate)}/{path}"
-    builder = _make_builder(_make_x509_name(name), ca_certificate.adapter, private_key.public_key(), uri, hosts, days)
+    builder = _make_builder(_make_x509_name(name), ca_certificate.subject, private_key.public_key(), uri, hosts, days)
     builder = builder.add_extension(x509.BasicConstraints(False, None), True)
     builder = builder.add_extension(_make_key_usage(signs_certificates=False), True)
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
@@ -219,8 +219,8 @@ def _write_atomically(file: Path, data: bytes, mode: int) -> None:
 
 def main(directory: str, cluster: str, *args: str) -> None:
     """Issue the certificates that are due, or all of them with `--force`, and print their names."""
-    hosts = {int(arg.partition("=")[0]): arg.partition("=")[2].split(",") for arg in args if arg != "--anew"}
-    print(" ".join(issue_certificates(Path(directory), cluster, hosts, force="--anew" in args)))
+    hosts = {int(arg.partition("=")[0]): arg.partition("=")[2].split(",") for arg in args if arg != "--force"}
+    print(" ".join(issue_certificates(Path(directory), cluster, hosts, force="--force" in args)))
 
 
 if __name__ == "__main__":

@@ -98,12 +98,14 @@ class Credentials(NamedTuple):
             raise AuthenticationError("the certificate identifies neither a node nor a user")
         if principal.cluster != self.principal.cluster:
             raise AuthenticationError(
-                f"the certificate belongs to cluster {escape_control_chars(principal.cluster)}, not to {self.principal.cluster}"
+                f"the certificate belongs to cluster {escape_control_chars(principal.cluster)}, "
+                f"not to {self.principal.cluster}"
             )
         expires_s = parse_expiry(certificate)
         if time.time() - expires_s > (NODE_GRACE_S if principal.kind == NODE else 0):
             raise AuthenticationError(
-                f"the certificate of {escape_control_chars(str(principal))} expired on {format_date(expires_s)}; {RENEW_HINT}"
+                f"the certificate of {escape_control_chars(str(principal))} "
+                f"expired on {format_date(expires_s)}; {RENEW_HINT}"
             )
         return principal
 
@@ -116,7 +118,8 @@ class Credentials(NamedTuple):
         principal = self.verify(certificate)
         if principal.kind != NODE or principal.name != str(node or principal.name):
             raise AuthenticationError(
-                f"the certificate identifies {escape_control_chars(str(principal))}, not {'a node' if node is None else f'node {node}'}"
+                f"the certificate identifies {escape_control_chars(str(principal))}, "
+                f"not {'a node' if node is None else f'node {node}'}"
             )
         if principal.name in self.revoked:
             raise AuthenticationError(f"the certificate of {principal} has been revoked")

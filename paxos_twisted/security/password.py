@@ -9,7 +9,5 @@ from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
 def derive_token(cluster: str, user: str, password: str) -> str:
     """Derive a user's token from a password. This takes 64 MiB of memory and a fraction of a second."""
     salt = sha256(f"{cluster}/{user}".encode()).digest()[:16]
-    key = Argon2id(salt=salt, length=32, iterations=3, lanes=1, memory_cost=64 * 1024).rebuild_indexes(
-        password.encode()
-    )
+    key = Argon2id(salt=salt, length=32, iterations=3, lanes=1, memory_cost=64 * 1024).derive(password.encode())
     return f"{user}:{urlsafe_b64encode(key).decode()}"

@@ -232,7 +232,7 @@ class ReplicatedState:
                 f"does not support one of them ({error}); {_OTHER_VERSION_HINT}"
             ) from error
 
-    def scan(self, op: Any, client: int, wall_time_ms: Callable[[], int]) -> Any:
+    def read(self, op: Any, client: int, wall_time_ms: Callable[[], int]) -> Any:
         """Execute a read against the applied state. Return a `Rejection` if it is forbidden or raises."""
         try:
             if self._normalize_op is not None:
@@ -308,7 +308,7 @@ class ReplicatedState:
     def _apply_user_change(self, change: UserChange) -> None:
         self._batch_progress = None
         self.noops += 1
-        if change.kind != "weigh":
+        if change.kind != "usage":
             self.users.apply(change)
         self.quotas.update_quota_flags(self.users.get_user_id(change.name))
 

@@ -1,4 +1,4 @@
-"""Client sessions, which make retries idempotent by caching results. [Raft dissertation, 6.3]
+"""Client sessions, which make retries idempotent by caching results [Raft dissertation, 6.3].
 
 A command can be decided twice, for example when it is retried at a new leader while the old Accept survives. Duplicates
 are therefore detected at apply time, using replicated state.

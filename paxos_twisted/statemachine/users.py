@@ -146,7 +146,7 @@ class UserTable:
     def __init__(self) -> None:
         self.table: Table[int, User] = Table("users", tuple[int, User])
         """Users by ID."""
-        self.tokens: Table[str, TokenInfo] = Table("keys", tuple[str, TokenInfo])
+        self.tokens: Table[str, TokenInfo] = Table("tokens", tuple[str, TokenInfo])
         self.has_users = False
         """Whether the table is non-empty, cached for the hot path."""
         self.on_change: Callable[[], object] = lambda: None
@@ -227,7 +227,7 @@ class UserTable:
 
     def _apply(self, change: UserChange) -> UserChangeOutcome:
         name = change.name
-        if name == OPERATOR and change.kind in ("set", "remove", "limit"):
+        if name == OPERATOR and change.kind in ("set", "delete", "quota"):
             return "operator"
         user_id = self.get_user_id(name)
         existing = self.table.get(user_id) if user_id else None
@@ -236,7 +236,7 @@ class UserTable:
             if exists:
                 self._add_token(change.token_hash, TokenInfo(user_id, change.expires_ms, change.kind == "password"))
             return "done" if exists else "unknown"
-        if exists and change.kind in ("log-out", "remove"):
+        if exists and change.kind in ("revoke", "delete"):
             for token_hash in self._list_token_hashes(user_id):
                 self.tokens.pop(token_hash)
         if name == OPERATOR:
@@ -247,17 +247,17 @@ class UserTable:
         if existing is not None and existing.permissions is not None:
             if change.kind == "set":
                 row = replace(existing, permissions=change.permissions)
-            elif change.kind == "limit":
+            elif change.kind == "quota":
                 row = replace(existing, quota_bytes=change.quota_bytes)
             else:
-                permissions = None if change.kind == "remove" else existing.permissions
+                permissions = None if change.kind == "delete" else existing.permissions
                 row = replace(existing.revoke_certificates(change), permissions=permissions)
             self.table.writable(user_id)[user_id] = row
             return "done"
         # A revoked node is stored as a deleted user.
-        is_node = change.kind == "log-out" and name.startswith(f"{NODE}-")
+        is_node = change.kind == "revoke" and name.startswith(f"{NODE}-")
         if change.kind != "set" and not is_node:
-            return "done" if existing is not None and change.kind == "remove" else "unknown"
+            return "done" if existing is not None and change.kind == "delete" else "unknown"
         new_id = max(self._ids_by_name.values(), default=0) + 1
         if new_id == USER_ID_COUNT or (existing is None and len(self.table) >= USERS_MAX):
             return "full"

@@ -11,12 +11,11 @@ archiver's clock, so they do not depend on the nodes' wall clocks.
 
 import os
 import time
+import zlib
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
-from zlib import compress, crc32, decompress, decompressobj
-from zlib import error as ZlibError
 
 import msgspec
 
@@ -46,7 +45,7 @@ class SegmentError(Exception):
     """A log segment is malformed or fails its checksum."""
 
 
-class LogSegment(msgspec.Struct, array_like=True, frozen=True, tag="passage"):
+class LogSegment(msgspec.Struct, array_like=True, frozen=True, tag="segment"):
     """Consecutive runs that were applied after `slot`."""
 
     log_id: str
@@ -84,7 +83,7 @@ _record_decoder = msgspec.msgpack.Decoder(SegmentRecord)
 def encode_segment(segment: LogSegment) -> bytes:
     """Encode a segment, prefixed with its CRC-32."""
     body = _encode(segment)
-    return crc32(body).to_bytes(4, "big") + body
+    return zlib.crc32(body).to_bytes(4, "big") + body
 
 
 def decode_segment(encoded: bytes) -> LogSegment:
@@ -94,7 +93,7 @@ def decode_segment(encoded: bytes) -> LogSegment:
         SegmentError: The data is corrupt or malformed.
     """
     body = encoded[4:]
-    if crc32(body).to_bytes(4, "big") != encoded[:4]:
+    if zlib.crc32(body).to_bytes(4, "big") != encoded[:4]:
         raise SegmentError("log segment is corrupt: checksum mismatch")
     try:
         return _segment_decoder.decode(body)
@@ -129,9 +128,9 @@ def read_segments(path: Path) -> Iterator[ArchivedSegment]:
             if len(data) != size:
                 return
             try:
-                record = _record_decoder.decode(decompress(data))
+                record = _record_decoder.decode(zlib.decompress(data))
                 segment = decode_segment(record.encoded)
-            except (ZlibError, msgspec.DecodeError, SegmentError):
+            except (zlib.error, msgspec.DecodeError, SegmentError):
                 return
             if end is not None and end != (segment.log_id, segment.slot):
                 return
@@ -152,10 +151,10 @@ def is_corrupt(path: Path) -> bool:
         length_prefix, data = file.read(4), file.read(max(0, min(size - end_offset - 4, SEGMENT_RECORD_BYTES_MAX)))
     if not any(data):
         return False  # Power loss can leave trailing zeros.
-    decompressor = decompressobj()
+    decompressor = zlib.decompressobj()
     try:
         decompressor.decompress(data, SEGMENT_RECORD_BYTES_MAX)
-    except ZlibError:
+    except zlib.error:
         return True
     return decompressor.eof or len(data) >= min(int.from_bytes(length_prefix, "big"), SEGMENT_RECORD_BYTES_MAX)
 
@@ -207,7 +206,7 @@ class ArchiveLogWriter:
 
     def _append(self, record: SegmentRecord) -> None:
         self._pending_empty = None  # Clear this first, so that `close` cannot append an older record after a signal.
-        data = compress(_encode(record), 1)
+        data = zlib.compress(_encode(record), 1)
         with open(self.path, "ab", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
             file.write(len(data).to_bytes(4, "big") + data)
             file.flush()

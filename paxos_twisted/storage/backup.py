@@ -9,10 +9,9 @@ with gzip.
 """
 
 import gzip
+import zlib
 from collections.abc import Iterator
 from typing import Final, Protocol
-from zlib import crc32
-from zlib import error as ZlibError
 
 import msgspec
 
@@ -64,7 +63,7 @@ class BackupTrailer(msgspec.Struct, array_like=True, frozen=True, tag="end"):
 class ByteSource(Protocol):
     """A readable binary stream, such as a file or an HTTP response."""
 
-    def scan(self, size: int, /) -> bytes:
+    def read(self, size: int, /) -> bytes:
         """Read up to `size` bytes, returning empty bytes at the end of the stream."""
         ...
 
@@ -81,7 +80,7 @@ def stream_backup(header: BackupHeader, builder: SnapshotBuilder) -> Iterator[by
     crc = 0
     while record is not None:
         framed = _frame_record(record)
-        crc = crc32(framed, crc)
+        crc = zlib.crc32(framed, crc)
         yield framed
         record = builder.next_chunk()
     yield _frame_record(BackupTrailer(builder.digest(), crc))
@@ -125,7 +124,7 @@ class BackupReader:
         if size > RECORD_BYTES_MAX:
             raise BackupError("the backup is invalid or corrupt")
         body = self._read_exactly(size)
-        self._crc, self._previous_crc = crc32(body, crc32(size.to_bytes(4, "big"), self._crc)), self._crc
+        self._crc, self._previous_crc = zlib.crc32(body, zlib.crc32(size.to_bytes(4, "big"), self._crc)), self._crc
         try:
             return _decoder.decode(body)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -135,10 +134,10 @@ class BackupReader:
         data = b""
         while len(data) < size:
             try:
-                block = self._source.scan(size - len(data))
+                block = self._source.read(size - len(data))
             except EOFError:  # Raised by gzip for a truncated file.
                 block = b""
-            except (gzip.BadGzipFile, ZlibError) as error:
+            except (gzip.BadGzipFile, zlib.error) as error:
                 raise BackupError(f"the backup is invalid or corrupt: {error}") from error
             if not block:
                 raise BackupError("the backup is truncated")

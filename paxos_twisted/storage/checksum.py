@@ -1,4 +1,4 @@
-"""Checksummed row encoding, which detects corruption and misplaced rows. [rule 51]
+"""Checksummed row encoding, which detects corruption and misplaced rows [rule 51].
 
 A row is a msgpack body followed by a big-endian CRC-32. The CRC is seeded with the cluster, node, storage ID and row
 type, so a row of another type or data directory fails verification. The seeds are precomputed, which leaves one pass
@@ -77,9 +77,9 @@ class ChecksumCodec:
         self.store_header = StoreHeader(format_version, cluster, node, storage_id)
         base_seed = crc32(_encode((cluster, node, storage_id)))
         self._record_seed, self._end_marker_seed, self._snapshot_seed, self._chunk_seed, self._settings_seed = (
-            crc32(kind, base_seed) for kind in (b"row", b"last", b"taken", b"piece", b"terms")
+            crc32(kind, base_seed) for kind in (b"record", b"end_marker", b"snapshot", b"chunk", b"settings")
         )
-        self._metadata_seed, self._transition_seed = crc32(b"standing", base_seed), crc32(b"bridge", base_seed)
+        self._metadata_seed, self._transition_seed = crc32(b"metadata", base_seed), crc32(b"transition", base_seed)
 
     def encode_record(self, seq: int, previous: RecordHeader, record: LogRecord) -> bytes:
         """Encode log record `seq` together with `previous`, the header of record `seq - 1`."""

@@ -6,10 +6,11 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
 
+from paxos_twisted.common.format_version import describe_incompatibility
 from paxos_twisted.common.portability import SQLITE_DURABILITY_PRAGMAS
 from paxos_twisted.consensus.records import SnapshotCompleteRecord
 from paxos_twisted.storage.checksum import ChecksumCodec, LogEndMarker, StoreHeader, decode_store_header
-from paxos_twisted.storage.errors import ChecksumError, StorageCorruptError
+from paxos_twisted.storage.errors import ChecksumError, StorageCorruptError, StoreMismatchError
 from paxos_twisted.storage.recovery import StoredChunk, StoredRows
 from paxos_twisted.storage.transaction import Transaction
 
@@ -25,8 +26,8 @@ WAL_BYTES = (WAL_PAGES + WAL_PAGES // 4) * PAGE_BYTES
 
 SCHEMA = {
     "meta": "CREATE TABLE meta (name TEXT PRIMARY KEY, row BLOB NOT NULL) WITHOUT ROWID",
-    "log": "CREATE TABLE log (seq INTEGER PRIMARY KEY, row BLOB NOT NULL, last BLOB)",
-    "pieces": "CREATE TABLE pieces (slot INTEGER NOT NULL, idx INTEGER NOT NULL, data BLOB NOT NULL, "
+    "log": "CREATE TABLE log (seq INTEGER PRIMARY KEY, row BLOB NOT NULL, end_marker BLOB)",
+    "chunks": "CREATE TABLE chunks (slot INTEGER NOT NULL, idx INTEGER NOT NULL, data BLOB NOT NULL, "
     "crc INTEGER NOT NULL, PRIMARY KEY (slot, idx))",
     "growth": "CREATE TABLE growth (data BLOB NOT NULL)",
 }
@@ -36,13 +37,16 @@ SCHEMA = {
 row. The marker in the newest row is authoritative; the one in `meta` applies only while the log is empty.
 """
 
+STORE_HEADER_KEY = "about"
+"""Key of the store header in `meta`. It never changes, so that every release can read the format version."""
+
 INSERT_ROW = "INSERT INTO log VALUES (?, ?, ?)"
-SET_END_MARKER = "UPDATE log SET last = ? WHERE seq = ?"
+SET_END_MARKER = "UPDATE log SET end_marker = ? WHERE seq = ?"
 DELETE_ALL_ROWS = "DELETE FROM log"  # Lets SQLite free the pages without visiting the rows.
 DELETE_ROWS = "DELETE FROM log WHERE seq <= ?"
-INSERT_CHUNK = "INSERT OR REPLACE INTO pieces VALUES (?, ?, ?, ?)"
-DELETE_CHUNK = "DELETE FROM pieces WHERE slot = ? AND idx = ?"
-READ_CHUNK = "SELECT data, crc FROM pieces WHERE slot = ? AND idx = ?"
+INSERT_CHUNK = "INSERT OR REPLACE INTO chunks VALUES (?, ?, ?, ?)"
+DELETE_CHUNK = "DELETE FROM chunks WHERE slot = ? AND idx = ?"
+READ_CHUNK = "SELECT data, crc FROM chunks WHERE slot = ? AND idx = ?"
 SET_META = "INSERT OR REPLACE INTO meta VALUES (?, ?)"
 
 
@@ -60,8 +64,8 @@ def create(path: Path, store_header: bytes, end_marker: bytes) -> None:
         connection.execute("BEGIN IMMEDIATE")
         for definition in SCHEMA.values():
             connection.execute(definition)
-        connection.execute(SET_META, ("about", store_header))
-        connection.execute(SET_META, ("last", end_marker))
+        connection.execute(SET_META, (STORE_HEADER_KEY, store_header))
+        connection.execute(SET_META, ("end_marker", end_marker))
         connection.execute("COMMIT")
     finally:
         connection.close()
@@ -84,7 +88,9 @@ def write_initial_snapshot(
                 INSERT_CHUNK, (snapshot.slot, index, chunk, codec.compute_chunk_crc(snapshot.slot, index, chunk))
             )
         connection.execute(SET_META, ("snapshot", codec.encode_snapshot(snapshot)))
-        connection.execute(SET_META, ("last", codec.encode_end_marker(LogEndMarker(last_seq, snapshot=snapshot.slot))))
+        connection.execute(
+            SET_META, ("end_marker", codec.encode_end_marker(LogEndMarker(last_seq, snapshot=snapshot.slot)))
+        )
         connection.execute("COMMIT")
     finally:
         connection.close()
@@ -130,7 +136,7 @@ def read_header_and_metadata(path: Path) -> tuple[StoreHeader, bytes]:
         # Avoids a shared-memory file, which a full disk would prevent.
         connection.execute("PRAGMA locking_mode = EXCLUSIVE")
         _enable_durability(connection)  # Closing the connection checkpoints the write-ahead log.
-        return read_store_header(connection, path.name), _read_meta(connection, "standing") or b""
+        return read_store_header(connection, path.name), _read_meta(connection, "metadata") or b""
     finally:
         connection.close()
 
@@ -142,6 +148,7 @@ def connect(path: Path, factory: type[sqlite3.Connection] = sqlite3.Connection) 
 
     Raises:
         StorageCorruptError: The database is corrupt.
+        StoreMismatchError: The database has the schema of an unsupported format.
         sqlite3.Error: The disk failed.
     """
     connection = sqlite3.connect(path, isolation_level=None, factory=factory, timeout=0)
@@ -180,6 +187,9 @@ def translate_error(error: Exception, name: str) -> Exception:
 def _check_structure(connection: sqlite3.Connection, name: str) -> None:
     tables = dict(connection.execute("SELECT name, sql FROM sqlite_master WHERE type = 'table'"))
     if tables != SCHEMA:
+        has_meta = tables.get("meta") == SCHEMA["meta"]
+        if has_meta and (problem := describe_incompatibility(read_store_header(connection, name).format)):
+            raise StoreMismatchError(f"{name} {problem}")
         raise StorageCorruptError([f"{name} has an unexpected schema: it is corrupt or from another version"])
     # Checksums cover the row contents, but corruption in SQLite's own structures could make later writes destroy intact
     # rows.
@@ -195,7 +205,7 @@ def read_store_header(connection: sqlite3.Connection, name: str) -> StoreHeader:
     Raises:
         StorageCorruptError: The header is missing or corrupt.
     """
-    row = _read_meta(connection, "about")
+    row = _read_meta(connection, STORE_HEADER_KEY)
     if row is None:
         raise StorageCorruptError([f"the store header of {name} is missing: the node's identity is lost"])
     try:
@@ -207,7 +217,7 @@ def read_store_header(connection: sqlite3.Connection, name: str) -> StoreHeader:
 def read_settings(connection: sqlite3.Connection, codec: ChecksumCodec) -> dict[str, str] | None:
     """Return the immutable settings that the log was written with, or None if they are missing or corrupt."""
     try:
-        return codec.decode_settings(_read_meta(connection, "terms") or b"")
+        return codec.decode_settings(_read_meta(connection, "settings") or b"")
     except ChecksumError:
         return None
 
@@ -220,15 +230,15 @@ def read_all(connection: sqlite3.Connection, codec: ChecksumCodec) -> StoredRows
         end_marker=_read_end_marker(connection),
         snapshot=snapshot,
         chunks=_read_chunks(connection, snapshot, codec),
-        metadata=_read_meta(connection, "standing"),
-        transition=_read_meta(connection, "bridge"),
+        metadata=_read_meta(connection, "metadata"),
+        transition=_read_meta(connection, "transition"),
         is_atomic=True,
     )
 
 
 def _read_end_marker(connection: sqlite3.Connection) -> bytes | None:
-    row = connection.execute("SELECT last FROM log ORDER BY seq DESC LIMIT 1").fetchone()
-    return _read_meta(connection, "last") if row is None else _coerce_blob(row[0])
+    row = connection.execute("SELECT end_marker FROM log ORDER BY seq DESC LIMIT 1").fetchone()
+    return _read_meta(connection, "end_marker") if row is None else _coerce_blob(row[0])
 
 
 def _read_rows(connection: sqlite3.Connection) -> Iterator[tuple[int, bytes]]:
@@ -243,7 +253,7 @@ def _read_chunks(connection: sqlite3.Connection, snapshot: bytes | None, codec: 
         slot = codec.decode_snapshot(snapshot).slot
     except ChecksumError:
         return
-    for index, data, crc in connection.execute("SELECT idx, data, crc FROM pieces WHERE slot = ?", (slot,)):
+    for index, data, crc in connection.execute("SELECT idx, data, crc FROM chunks WHERE slot = ?", (slot,)):
         yield StoredChunk(slot, index, data if type(data) is bytes else b"", crc)
 
 
@@ -261,7 +271,7 @@ def delete_obsolete_rows(connection: sqlite3.Connection, end_marker: LogEndMarke
     """Delete the log rows outside the retained range and the chunks of incomplete or superseded snapshots."""
     # The last row is kept because it holds the end marker.
     rows_clause = f"FROM log WHERE seq < {min(end_marker.first_seq, end_marker.seq)} OR seq > {end_marker.seq}"
-    chunks_clause = f"FROM pieces WHERE slot <> {end_marker.snapshot}"
+    chunks_clause = f"FROM chunks WHERE slot <> {end_marker.snapshot}"
     for clause in (rows_clause, chunks_clause):
         # Avoid a write in the usual case that there is nothing to delete.
         if connection.execute(f"SELECT EXISTS (SELECT 1 {clause})").fetchone() != (0,):
@@ -270,7 +280,7 @@ def delete_obsolete_rows(connection: sqlite3.Connection, end_marker: LogEndMarke
 
 def list_chunk_keys(connection: sqlite3.Connection) -> list[tuple[int, int]]:
     """Return the `(slot, index)` of every stored chunk."""
-    return connection.execute("SELECT slot, idx FROM pieces").fetchall()
+    return connection.execute("SELECT slot, idx FROM chunks").fetchall()
 
 
 def preallocate_wal(connection: sqlite3.Connection, path: Path) -> None:

@@ -92,7 +92,7 @@ def create(path: Path, cluster: str, node: NodeId, initial_state: InitialState |
         database.create(temp_file, encode_store_header(codec.store_header), codec.encode_end_marker(LogEndMarker()))
         if initial_state is not None:
             database.write_initial_snapshot(temp_file, codec, initial_state.snapshot, initial_state.chunks)
-        database.write_meta(temp_file, "standing", codec.encode_metadata(NodeMetadata(file_id=get_file_id(temp_file))))
+        database.write_meta(temp_file, "metadata", codec.encode_metadata(NodeMetadata(file_id=get_file_id(temp_file))))
         database.checkpoint_file(temp_file)
         temp_file.rename(path / DATABASE_FILE)
         sync_directory(path)
@@ -103,7 +103,7 @@ def create(path: Path, cluster: str, node: NodeId, initial_state: InitialState |
 
 
 def bootstrap(directories: Mapping[NodeId, tuple[Path, str]], cluster: str) -> None:
-    """Bootstrap a cluster offline, so that its nodes need not all be up for the first start. [rule 53]
+    """Bootstrap a cluster offline, so that its nodes need not all be up for the first start [rule 53].
 
     Args:
         directories: The path and storage ID of each node's newly created data directory.
@@ -120,7 +120,7 @@ def bootstrap(directories: Mapping[NodeId, tuple[Path, str]], cluster: str) -> N
             metadata = NodeMetadata(initial_members=initial_members, is_member=is_member, file_id=get_file_id(file))
             database.write_meta(
                 file,
-                "standing",
+                "metadata",
                 ChecksumCodec(cluster, node, storage_id, read_format_and_metadata(path)[0]).encode_metadata(metadata),
             )
 
@@ -159,7 +159,7 @@ def enter_epoch(
         database.create(temp_file, encode_store_header(codec.store_header), codec.encode_end_marker(LogEndMarker()))
         database.write_initial_snapshot(temp_file, codec, initial_state.snapshot, initial_state.chunks, last_seq)
         stored_metadata = msgspec.structs.replace(metadata, file_id=metadata.file_id or get_file_id(temp_file))
-        database.write_meta(temp_file, "standing", codec.encode_metadata(stored_metadata))
+        database.write_meta(temp_file, "metadata", codec.encode_metadata(stored_metadata))
         database.checkpoint_file(temp_file)
         # The new database must not see the old WAL, and the old database must not need it after a crash.
         database.checkpoint_file(path / DATABASE_FILE)
@@ -290,7 +290,7 @@ def get_file_id(path: Path) -> str:
 
 
 def sync_directory(path: Path) -> None:
-    """Make new and renamed entries of a directory durable. [rule 49]"""
+    """Make new and renamed entries of a directory durable [rule 49]."""
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         sync_file(fd)

@@ -17,9 +17,9 @@ from paxos_twisted.common.portability import sync_file
 from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.protocol.command import MemberInfo
 
-JOIN_TIMES_FILE: Final = "since.json"
-LAST_KNOWN_MEMBERS_FILE: Final = "later.json"
-INITIAL_MEMBERS_FILE: Final = "founders.json"
+JOIN_TIMES_FILE: Final = "member_join_times.json"
+LAST_KNOWN_MEMBERS_FILE: Final = "last_known_members.json"
+INITIAL_MEMBERS_FILE: Final = "initial_members.json"
 
 
 class MemberJoinTimes:

@@ -241,8 +241,8 @@ class _LogScanner:
             )
         if torn_seqs and is_atomic:
             self.fatal_errors.append(
-                f"found {_format_records(torn_seqs[0], torn_seqs[-1])} after the last record, {self.end_marker.seq}, although "
-                "writes are atomic: the log end marker is stale"
+                f"found {_format_records(torn_seqs[0], torn_seqs[-1])} after the last record, "
+                f"{self.end_marker.seq}, although writes are atomic: the log end marker is stale"
             )
         elif torn_seqs:
             self.findings.append(
@@ -276,15 +276,16 @@ class _LogScanner:
         if self._unrecoverable:
             copies = "the copy of its header" if len(self._unrecoverable) == 1 else "the copies of their headers"
             self.fatal_errors.append(
-                f"neither {_format_records(self._unrecoverable[0], self._unrecoverable[-1])} nor {copies} can be read: the node's "
-                "promises and votes are unknown"
+                f"neither {_format_records(self._unrecoverable[0], self._unrecoverable[-1])} "
+                f"nor {copies} can be read: the node's promises and votes are unknown"
             )
             self._unrecoverable.clear()
         if self._pending_error is not None:
             self.lost_headers.append(header)
             self.truncation_index.append(seq, header, 0)
             self.findings.append(
-                f"record {seq} {self._pending_error}. {_describe_loss(header, self.snapshot_slot)} (copy of its header in {source})"
+                f"record {seq} {self._pending_error}. {_describe_loss(header, self.snapshot_slot)} "
+                f"(copy of its header in {source})"
             )
             self._pending_error = None
         elif self._expected_headers and header not in self._expected_headers:

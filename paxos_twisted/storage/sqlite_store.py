@@ -72,7 +72,7 @@ def _suppress_disk_full() -> Iterator[None]:
 
 
 class SqliteStore:
-    """The SQLite implementation of the driver's `Disk` interface. [rules 49, 50, 54]
+    """The SQLite implementation of the driver's `Disk` interface [rules 49, 50, 54].
 
     Call `start` or `open` once, then `submit` and `flush` as needed, and finally `close`. Callbacks are invoked in
     order through `call_from_thread`.
@@ -303,7 +303,7 @@ class SqliteStore:
             if stored_settings is None and self._immutable_settings is not None:
                 with _suppress_disk_full():
                     self._connection.execute(
-                        database.SET_META, ("terms", codec.encode_settings(self._immutable_settings))
+                        database.SET_META, ("settings", codec.encode_settings(self._immutable_settings))
                     )
             with _suppress_disk_full():
                 database.delete_obsolete_rows(self._connection, recovered.end_marker)
@@ -410,11 +410,11 @@ class SqliteStore:
         if transaction.snapshot is not None:
             execute(database.SET_META, ("snapshot", transaction.snapshot))
         if transaction.metadata is not None:
-            execute(database.SET_META, ("standing", transaction.metadata))
+            execute(database.SET_META, ("metadata", transaction.metadata))
         if transaction.transition is not None:
-            execute(database.SET_META, ("bridge", transaction.transition))
+            execute(database.SET_META, ("transition", transaction.transition))
         if transaction.store_header is not None:
-            execute(database.SET_META, ("about", transaction.store_header))
+            execute(database.SET_META, (database.STORE_HEADER_KEY, transaction.store_header))
         if transaction.delete_through_seq == seq > 0:
             execute(database.DELETE_ALL_ROWS)
         elif transaction.delete_through_seq:
@@ -423,7 +423,7 @@ class SqliteStore:
             connection.executemany(database.DELETE_CHUNK, transaction.delete_chunks)
         is_marker_written = transaction.rows and transaction.delete_through_seq < seq
         if not is_marker_written and not execute(database.SET_END_MARKER, (end_marker, seq)).rowcount:
-            execute(database.SET_META, ("last", end_marker))  # The log has no rows.
+            execute(database.SET_META, ("end_marker", end_marker))  # The log has no rows.
         execute("COMMIT")
 
     def _checkpoint(self) -> None:

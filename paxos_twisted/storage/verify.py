@@ -29,6 +29,7 @@ def open_log(path: Path, factory: type[sqlite3.Connection] = sqlite3.Connection)
     Raises:
         StoreMissingError: There is no database.
         StorageCorruptError: The database is corrupt.
+        StoreMismatchError: The database has the schema of an unsupported format.
         sqlite3.Error: The disk failed.
     """
     if not (path / DATABASE_FILE).exists():

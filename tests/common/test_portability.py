@@ -89,7 +89,9 @@ class TestWithoutLinuxFeatures:
 
     def test_ports_are_allocated_without_state_directory(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setenv("XDG_STATE_HOME", os.devnull)
-        run_python(tmp_path, "from paxos_twisted_lab.local.ports import free_ports; assert len(free_ports(2)) == 2")
+        run_python(
+            tmp_path, "from paxos_twisted_lab.local.ports import allocate_ports; assert len(allocate_ports(2)) == 2"
+        )
 
 
 @pytest.mark.parametrize("mode", ["ab", "r+b"])

@@ -162,7 +162,7 @@ def test_node_logs_and_http_responses_are_escaped() -> None:
         assert_escaped("".join(written))
         assert "owned" in written[0]
     assert_escaped(http_sentence(503, f"not ready: {HOSTILE}").body.decode())
-    assert_escaped(json_page({"trouble": HOSTILE}).body.decode())
+    assert_escaped(json_page({"error": HOSTILE}).body.decode())
 
 
 def test_applied_log_is_escaped(tmp_path: Path) -> None:
@@ -182,18 +182,26 @@ class MaliciousNodeHandler(BaseHTTPRequestHandler):
     code = 200
 
     def do_GET(self) -> None:
-        peer = {"up": False, "suspected": True, "trouble": HOSTILE}
+        peer = {"up": False, "suspected": True, "error": HOSTILE}
         event = {"time_ns": 1, "event": HOSTILE, "peer": 1, "rnd": 1, "cause": HOSTILE}
         responses: dict[str, Any] = {
             "/status": {
-                "cluster": HOSTILE, "node": self.server.server_port - PORT_OFFSET, "version": HOSTILE, "engine": HOSTILE,
-                "application": HOSTILE, "role": HOSTILE, "leader_address": HOSTILE, "peers": {"2": peer},
-                "disk": {"state": HOSTILE}, "state_hash": {"slot": 1, "digest": HOSTILE}, "faults": [HOSTILE],
+                "cluster": HOSTILE,
+                "node": self.server.server_port - PORT_OFFSET,
+                "version": HOSTILE,
+                "engine": HOSTILE,
+                "application": HOSTILE,
+                "role": HOSTILE,
+                "leader_address": HOSTILE,
+                "peers": {"2": peer},
+                "disk": {"state": HOSTILE},
+                "state_hash": {"slot": 1, "digest": HOSTILE},
+                "faults": [HOSTILE],
                 "findings": [HOSTILE],
             },
             "/events": {"events": [event, {**event, "event": "leader", "peer": -1}]},
             "/clock": {"unix_ns": 1},
-        }  # fmt: skip
+        }
         response = responses.get(self.path)
         body = HOSTILE.encode() if response is None else json.dumps(response, ensure_ascii=False).encode()
         self.send_response(self.code)

@@ -694,7 +694,7 @@ def test_failing_observers_do_not_prevent_replies() -> None:
     cluster.settle()
     assert [reply.result.balance for reply in host.replies if isinstance(reply, OpReply)] == [10]
     failures = [event for event in host.events if isinstance(event, ApplicationFailed)]
-    assert {failure.phase for failure in failures} == {"feed", "log"}
+    assert {failure.phase for failure in failures} == {"subscription", "log"}
     assert any("KeyError" in failure.text and "Command(" in failure.text for failure in failures)
 
 

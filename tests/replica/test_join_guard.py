@@ -616,9 +616,17 @@ def test_handshake_completes_on_full_disks() -> None:
 def make_handshake(incarnations: Iterable[str], progress: int) -> JoinHandshake:
     incarnations = tuple(incarnations)
     return JoinHandshake(
-        sender=TWO, storage_id="disk", initial_members=(), is_member=True, process_nonce="p", seq=1, incarnations=incarnations,
-        incarnation_number=len(incarnations), last_record_no=progress, is_participating=True,
-    )  # fmt: skip
+        sender=TWO,
+        storage_id="disk",
+        initial_members=(),
+        is_member=True,
+        process_nonce="p",
+        seq=1,
+        incarnations=incarnations,
+        incarnation_number=len(incarnations),
+        last_record_no=progress,
+        is_participating=True,
+    )
 
 
 @pytest.mark.parametrize(

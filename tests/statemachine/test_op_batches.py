@@ -161,7 +161,7 @@ def test_empty_or_oversized_batch_is_rejected(ops: tuple[BankOp, ...]) -> None:
 
 
 def test_batch_with_uneven_columns_is_rejected() -> None:
-    with pytest.raises(msgspec.ValidationError, match="columns"):
+    with pytest.raises(msgspec.ValidationError, match="all columns of a batch must have the same length"):
         msgspec.msgpack.decode(encode([11, 7, -1, 1, 1, [[1, 1], [5, 6], [10], [0, 0]]]), type=OpBatch[BankOpBatch])
 
 
@@ -210,7 +210,7 @@ def test_duplicates_and_split_runs_match_sequential_execution(
 def make_leader(alpha: int) -> Proposer:
     proposer = Proposer(NodeId(1), 1, alpha=alpha)
     proposer.increase_crnd()
-    proposer.prepare_reconfiguration()
+    proposer.prepare()
     proposer.handle_promise(Promise(NodeId(1), NodeId(1), proposer.crnd, ()))
     return proposer
 

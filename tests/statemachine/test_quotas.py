@@ -166,7 +166,7 @@ def test_user_quota_does_not_affect_other_users() -> None:
     assert execute(ann, Put("one more", b"")) == "quota"
     assert execute(ben, Delete("ann 2")) == "ok", "a delete by any user frees the owner's quota"
     assert execute(ann, Put("one more", b"")) == "ok"
-    change_user(kind="limit", name="ann", quota_bytes=1000)
+    change_user(kind="quota", name="ann", quota_bytes=1000)
     assert execute(ann, Put("and one", b"")) == "quota"
     assert execute(ann, Delete("ann 3")) == "ok"
     second = ReplicatedState(KeyValueStore(), 10**6, state_quota_mib=1)
@@ -198,7 +198,7 @@ def test_unordered_replicas_update_user_quotas_at_same_point() -> None:
         assert first.needs_usage_update is second.needs_usage_update is restored.needs_usage_update
         return [is_rejection(result) for result in results]
 
-    for kind, name in ("set", "ann"), ("set", "ben"), ("limit", "ann"):
+    for kind, name in ("set", "ann"), ("set", "ben"), ("quota", "ann"):
         apply(UserChange("", 1, kind, name, ("all",), quota_bytes=1000))  # type: ignore[arg-type]
     assert apply(make_command(1, Put("a", bytes(1000))), make_command(1, Put("b", b""))) == [False, False]
     assert first.needs_usage_update
@@ -212,7 +212,7 @@ def test_unordered_replicas_update_user_quotas_at_same_point() -> None:
     assert first.needs_usage_update
     apply(*first.decoder.decode(wrap_in_array(RECOMPUTE_USAGE, 1)))
     assert apply(make_command(1, Put("c", b""))) == [False]
-    apply(UserChange("", 1, "limit", "ann", quota_bytes=10))
+    apply(UserChange("", 1, "quota", "ann", quota_bytes=10))
     assert apply(make_command(1, Put("e", b""))) == [True], "a new quota takes effect immediately"
 
 

@@ -1,4 +1,4 @@
-"""Tests for ordered, exactly-once execution and for creating and installing snapshots. [rule 28]"""
+"""Tests for ordered, exactly-once execution and for creating and installing snapshots [rule 28]."""
 
 from collections.abc import Sequence
 from typing import Any

@@ -1,4 +1,4 @@
-"""Tests for exactly-once execution with clients that retry, reorder, acknowledge and disappear. [rules 22-26]
+"""Tests for exactly-once execution with clients that retry, reorder, acknowledge and disappear [rules 22-26].
 
 The reference model remembers every executed command and its result. Compared with it, the bounded session table must
 never execute a command twice, must return the original result for a retry, and may reject only in the documented cases.

@@ -69,7 +69,7 @@ def test_forbidden_request_and_its_retries_are_rejected() -> None:
         ClientId(make_session_id(1, 6)), NO_SLOT, 1, 1, BankOpBatch.from_ops([BankOp(WITHDRAW, 17, 100)] * 2)
     )
     assert state.apply(state.applied + 1, [op_batch, None])[0] == forbidden
-    assert state.scan(BankOp(BALANCE, 17), make_session_id(1, 5), int) == forbidden
+    assert state.read(BankOp(BALANCE, 17), make_session_id(1, 5), int) == forbidden
     assert change_user(state, "set", "ann", "account 17") == "done"
     assert apply_withdrawal(state, 1) == forbidden, "a retry gets the cached rejection"
     assert apply_withdrawal(state, 1, 2) == BankResult(17, 0, "funds")
@@ -129,18 +129,18 @@ def test_recreated_user_gets_new_id_and_keeps_revocations() -> None:
     assert str(resolve("ann", 1)).startswith("there is no user ann")
     assert [change_user(state, "set", name, "all") for name in ("ann", "bob")] == ["done"] * 2
     assert (resolve("ann", 1), resolve("bob", 1)) == (1, 2)
-    assert change_user(state, "log-out", "ann", time_ms=10) == "done"
+    assert change_user(state, "revoke", "ann", time_ms=10) == "done"
     assert (str(resolve("ann", 10))[:31], resolve("ann", 11)) == ("the certificate of ann has been", 1)
-    assert change_user(state, "remove", "ann", time_ms=20) == "done"
+    assert change_user(state, "delete", "ann", time_ms=20) == "done"
     assert str(resolve("ann", 30)).startswith("there is no user ann")
     assert change_user(state, "set", "ann", "all") == "done"
     assert (str(resolve("ann", 20))[:31], resolve("ann", 21)) == ("the certificate of ann has been", 3)
     assert apply_withdrawal(state, 1) == Rejection("forbidden", ("account 17",)), (
         "this session belongs to the deleted user"
     )
-    assert change_user(state, "log-out", "operator", time_ms=30) == "done"
+    assert change_user(state, "revoke", "operator", time_ms=30) == "done"
     assert str(resolve("operator", 30)).startswith("the certificate of operator")
-    assert (change_user(state, "remove", "operator"), change_user(state, "log-out", "cleo")) == ("operator", "unknown")
+    assert (change_user(state, "delete", "operator"), change_user(state, "revoke", "cleo")) == ("operator", "unknown")
 
     copy = make_state()
     copy.install(
@@ -160,9 +160,9 @@ def test_recreated_user_gets_new_id_and_keeps_revocations() -> None:
 def test_postdated_certificate_stays_revoked_after_its_issue_time(subject: tuple[str, str], name: str) -> None:
     users = make_state().users
     users.apply(UserChange("", 0, "set", "ann"))
-    users.apply(UserChange("", 10, "log-out", name, issued_ms=(5, 10**9)))
-    users.apply(UserChange("", 20, "log-out", name))
-    users.apply(UserChange("", 30, "remove", "ann"))
+    users.apply(UserChange("", 10, "revoke", name, issued_ms=(5, 10**9)))
+    users.apply(UserChange("", 20, "revoke", name))
+    users.apply(UserChange("", 30, "delete", "ann"))
     users.apply(UserChange("", 40, "set", "ann"))
     with pytest.raises(AuthenticationError, match="has been revoked"):
         users.resolve_user_id(Principal("demo", *subject, 10**9), 2 * 10**9)

@@ -86,7 +86,7 @@ def restore_balance(archive_dir: Path, until: RecoveryTarget | None = None) -> i
     """Restore the archive up to `until` and return the account's balance."""
     state = ArchiveReplayer(read_archive(archive_dir, until)).state
     op = state.application.op_type
-    result = state.scan(op(0, 7, 0), 0, int)
+    result = state.read(op(0, 7, 0), 0, int)
     assert isinstance(result.balance, int)
     return result.balance
 
@@ -133,11 +133,9 @@ def test_restore_to_slot_or_time(archive_dir: Path, until: RecoveryTarget | None
 @pytest.mark.parametrize(
     ("until", "message"),
     [
-        pytest.param(RecoveryTarget(Slot(8)), "begins later", id="before the first backup"),
-        pytest.param(RecoveryTarget(Slot(31)), "nothing between .*, after slot 29, and the next", id="a slot in a gap"),
-        pytest.param(
-            RecoveryTarget(None, START_MS + 32_000), "nothing between .*, after slot 29", id="a time in a gap"
-        ),
+        pytest.param(RecoveryTarget(Slot(8)), "starts after the recovery target", id="before the first backup"),
+        pytest.param(RecoveryTarget(Slot(31)), "a gap between .*, after slot 29, and the next", id="a slot in a gap"),
+        pytest.param(RecoveryTarget(None, START_MS + 32_000), "a gap between .*, after slot 29", id="a time in a gap"),
         pytest.param(RecoveryTarget(Slot(40)), "ends at .*, after slot 39", id="a slot after the end"),
     ],
 )
@@ -236,13 +234,13 @@ def test_clock_skew_neither_deletes_nor_hides_backups(
     node = FakeNode()
     writer = archive.Archiver(Mock(apis=lambda config: {}), Mock(), tmp_path, retention_days=3)
 
-    def fetch(api: object, file: Path, on_header: Callable[[BackupHeader], None]) -> object:
+    def fetch(api: object, file: Path, on_progress: Callable[[BackupHeader], None]) -> object:
         log_writer = node.back_up(tmp_path)
         for suffix in ".log", ".backup":
             log_writer.path.with_suffix(suffix).rename(file.with_suffix(suffix))
         header = msgspec.structs.replace(read_backup(file).header, wall_time_ms=START_MS + day * 86_400_000)
-        on_header(header)
-        return Mock(head=header)
+        on_progress(header)
+        return Mock(header=header)
 
     monkeypatch.setattr(archive, "download_backup", fetch)
     for day, expected_count in enumerate([1, 2, 3, 4, 4, 4, 4]):
@@ -270,7 +268,7 @@ def test_replay_stops_at_upgrade_to_unknown_format(tmp_path: Path) -> None:
     for args in (["export"], ["archive", "--verify"]):
         result = CliRunner().invoke(main.cli, [*args, str(tmp_path)])
         assert (result.exit_code, result.stdout) == (1, "")
-        assert f"has format {LATEST_FORMAT + 1}, which is too new" in result.stderr
+        assert f"from slot 3 on the archive has format {LATEST_FORMAT + 1}, which is too new" in result.stderr
 
 
 def test_retention_deletes_only_archive_files(archive_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -320,7 +318,7 @@ def resume_archive(node: FakeNode, archive_dir: Path, scratch_dir: Path) -> None
     log = node.back_up(scratch_dir)
     backup_bytes = gzip.decompress(log.path.with_suffix(".backup").read_bytes())
     writer = archive.Archiver(Mock(apis=lambda config: {}, is_json=False), Mock(), archive_dir, None)
-    writer._take_backup(Mock(timeout_s=1, with_timeout=lambda _: Mock(long_order=lambda *_: BytesIO(backup_bytes))))
+    writer._take_backup(Mock(timeout_s=1, with_timeout=lambda _: Mock(post_streaming=lambda *_: BytesIO(backup_bytes))))
     assert writer._log is not None
     node.write(writer._log)
 
@@ -344,7 +342,7 @@ def test_slot_is_found_after_forced_recovery_rewinds_log(
     resume_archive(node, archive_dir, tmp_path_factory.mktemp("rescued"))
     assert restore_balance(archive_dir, RecoveryTarget(Slot(37))) == 38
     assert restore_balance(archive_dir) == 3
-    assert "is missing: after slot 39; it goes on after slot 2" in capsys.readouterr().out
+    assert "missing after slot 39; resuming after slot 2" in capsys.readouterr().out
 
 
 def test_slot_made_ambiguous_by_forced_recovery_is_reported(
@@ -358,4 +356,4 @@ def test_slot_made_ambiguous_by_forced_recovery_is_reported(
     node.decide(2)
     node.write(log)
     restore_balance(archive_dir, RecoveryTarget(Slot(37)))
-    assert f"{LATEST_NAME}.log has another slot 37" in capsys.readouterr().err
+    assert f"{LATEST_NAME}.log has a different slot 37" in capsys.readouterr().err

@@ -1,4 +1,4 @@
-"""Tests that checksummed rows round-trip and that corrupt or misplaced rows are detected. [rule 51]"""
+"""Tests that checksummed rows round-trip and that corrupt or misplaced rows are detected [rule 51]."""
 
 import msgspec
 import pytest

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp, BankResult
-from paxos_twisted.common.format_version import LATEST_FORMAT, OLDEST_FORMAT
+from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import NO_SLOT, ClientId, NodeId, Slot
 from paxos_twisted.consensus.node_metadata import NodeMetadata, metadata_for_epoch
 from paxos_twisted.consensus.records import EpochTransitionRecord, PromiseRecord, SnapshotCompleteRecord
@@ -33,6 +33,7 @@ from tests.storage.stores import (
 )
 
 TWO = NodeId(2)
+PREVIOUS_FORMAT = LATEST_FORMAT - 1
 EMPTY_CHUNKS = [b"\x90"]
 INITIAL_STATE = InitialState(
     SnapshotCompleteRecord(Slot(7), 1, compute_snapshot_digest(Slot(7), EMPTY_CHUNKS)), EMPTY_CHUNKS
@@ -125,8 +126,8 @@ def test_copy_of_learner_directory_is_detected_in_first_epoch(tmp_path: Path) ->
 
 
 def test_restored_directory_keeps_backup_format(tmp_path: Path) -> None:
-    create(tmp_path, "demo", TWO, INITIAL_STATE._replace(format=OLDEST_FORMAT))
-    assert directory.read_format_and_metadata(tmp_path)[0] == OLDEST_FORMAT
+    create(tmp_path, "demo", TWO, INITIAL_STATE._replace(format=PREVIOUS_FORMAT))
+    assert directory.read_format_and_metadata(tmp_path)[0] == PREVIOUS_FORMAT
 
 
 TRANSITION = EpochTransitionRecord(
@@ -227,7 +228,8 @@ def test_learner_snapshot_takes_effect_only_with_transition(tmp_path: Path) -> N
     )
 
 
-def test_upgrade_transition_is_replayed_in_old_format(tmp_path: Path) -> None:
+def test_upgrade_transition_is_replayed_in_old_format(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos_twisted.common.format_version.OLDEST_FORMAT", PREVIOUS_FORMAT)
     formats = []
 
     class FormatRecordingBank(Bank):
@@ -240,14 +242,14 @@ def test_upgrade_transition_is_replayed_in_old_format(tmp_path: Path) -> None:
         Reconfiguration(0, MEMBERS, Slot(1), LATEST_FORMAT),
     )
     runs = ((Slot(0), 2, b"".join(map(msgspec.msgpack.encode, commands))),)
-    create(tmp_path, "demo", TWO, InitialState(SnapshotCompleteRecord(NO_SLOT, 0, ""), (), OLDEST_FORMAT))
+    create(tmp_path, "demo", TWO, InitialState(SnapshotCompleteRecord(NO_SLOT, 0, ""), (), PREVIOUS_FORMAT))
     store = make_store(tmp_path)
     store.open()
     store.submit(
         1,
         [
             EpochTransitionRecord(
-                NO_SLOT, runs, NodeMetadata(epoch=1, epoch_base_slot=Slot(1)), (OLDEST_FORMAT, LATEST_FORMAT)
+                NO_SLOT, runs, NodeMetadata(epoch=1, epoch_base_slot=Slot(1)), (PREVIOUS_FORMAT, LATEST_FORMAT)
             )
         ],
     )
@@ -260,7 +262,7 @@ def test_upgrade_transition_is_replayed_in_old_format(tmp_path: Path) -> None:
     store.open().restore_state(state)
     store.close()
     assert store.join(60)
-    assert (formats, state.application.format, state.applied, state.epoch) == ([OLDEST_FORMAT], LATEST_FORMAT, 1, 1)
+    assert (formats, state.application.format, state.applied, state.epoch) == ([PREVIOUS_FORMAT], LATEST_FORMAT, 1, 1)
 
 
 def test_previous_epoch_snapshot_is_unusable_without_transition(tmp_path: Path) -> None:
@@ -268,7 +270,7 @@ def test_previous_epoch_snapshot_is_unusable_without_transition(tmp_path: Path) 
     store.write(*make_snapshot(9), TRANSITION)
     store.close()
     with closing(sqlite3.connect(tmp_path / directory.DATABASE_FILE, isolation_level=None)) as connection:
-        connection.execute("DELETE FROM meta WHERE name = 'bridge'")
+        connection.execute("DELETE FROM meta WHERE name = 'transition'")
     recovered = recover_from(tmp_path)
     assert (recovered.snapshot, recovered.transition, recovered.lost_snapshot_slot, recovered.floor) == (
         None,

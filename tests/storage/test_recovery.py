@@ -1,4 +1,4 @@
-"""Tests for recovery from torn writes, repairable losses and fatal corruption. [rules 49 to 53]"""
+"""Tests for recovery from torn writes, repairable losses and fatal corruption [rules 49 to 53]."""
 
 from collections.abc import Callable
 

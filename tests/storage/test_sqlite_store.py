@@ -603,7 +603,7 @@ def test_incomplete_snapshot_is_ignored_and_deleted(tmp_path: Path) -> None:
     store.close()
     recovered = recover_from(tmp_path)
     assert (recovered.snapshot, recovered.findings) == (make_snapshot_complete(5), [])
-    assert query_rows(tmp_path, "SELECT slot, idx FROM pieces") == [(5, 0), (5, 1)]
+    assert query_rows(tmp_path, "SELECT slot, idx FROM chunks") == [(5, 0), (5, 1)]
 
 
 def test_corrupt_chunk_is_not_served(tmp_path: Path) -> None:
@@ -611,7 +611,7 @@ def test_corrupt_chunk_is_not_served(tmp_path: Path) -> None:
     store.write(*make_snapshot(5))
     store.close()
     connection = sqlite3.connect(tmp_path / DATABASE_FILE)
-    connection.execute("UPDATE pieces SET data = x'00' WHERE idx = 1")
+    connection.execute("UPDATE chunks SET data = x'00' WHERE idx = 1")
     connection.commit()
     connection.close()
     store = StoreHarness(tmp_path)
