@@ -39,7 +39,7 @@ from tests.golden.transcripts import (
 )
 
 RELEASES = HERE / "released"
-VERSION = "0.2.0"
+VERSION = "0.3.0"
 """The release being recorded."""
 
 EXPECTED_BALANCES = {17: 400, 18: 30}
@@ -120,7 +120,7 @@ def main() -> None:
     (RELEASES / VERSION).mkdir(parents=True, exist_ok=True)
     for engine in ENGINES:
         with tempfile.TemporaryDirectory() as directory:
-            with LocalCluster.create(directory, engine=engine, extra_config="security: clear\n") as cluster:
+            with LocalCluster.create(directory, engine=engine, extra_config="security: plaintext\n") as cluster:
                 files = record(cluster)
             with tarfile.open(RELEASES / VERSION / f"{engine}.tar.xz", "w:xz") as archive:
                 for name, content in files.items():

@@ -1,5 +1,6 @@
 """Storage and wire compatibility with recorded releases."""
 
+import gzip
 import shutil
 import tarfile
 from pathlib import Path
@@ -13,6 +14,9 @@ from paxos_twisted.cli import main
 from paxos_twisted.cli.force_new_cluster import read_surviving_state
 from paxos_twisted.config.config import Config, load
 from paxos_twisted.server.assemble import peer_message_type
+from paxos_twisted.storage.backup import BackupError, BackupReader
+from paxos_twisted.storage.errors import StoreMismatchError
+from paxos_twisted.storage.verify import open_log
 from paxos_twisted_lab.local.ports import allocate_ports
 from tests.golden import transcripts
 from tests.golden.released import EXPECTED_BALANCES, RELEASES
@@ -63,6 +67,17 @@ def test_released_data_and_backups_are_readable(released: Config, tmp_path: Path
     )
     assert result.exit_code == 0, result.output
     assert read_balances() == EXPECTED_BALANCES
+
+
+def test_unsupported_release_is_rejected(tmp_path: Path) -> None:
+    with tarfile.open(RELEASES.with_name("unsupported") / "0.2.0.tar.xz") as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)
+        archive.extractall(tmp_path)
+    message = r"has format 4, which version .* no longer supports"
+    with pytest.raises(StoreMismatchError, match=message):
+        open_log(tmp_path / "data/1")
+    with gzip.open(tmp_path / "bank.backup") as backup, pytest.raises(BackupError, match=message):
+        BackupReader(backup)
 
 
 def test_released_messages_round_trip(released: Config, tmp_path: Path) -> None:
