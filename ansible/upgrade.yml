@@ -39,9 +39,9 @@
 
     - name: Switch the cluster to the new format version
       ansible.builtin.command:
-        argv: [/usr/local/bin/paxosctl, --config, /etc/paxos-twisted/cluster.yml, upgrade, finalize]
+        argv: [/usr/local/bin/paxosctl, --config, /etc/paxos-twisted/cluster.yml, --output, json, upgrade, finalize]
       register: upgrade_started
-      changed_when: "'nothing to do' not in upgrade_started.stderr"
+      changed_when: upgrade_started.rc != 0 or (upgrade_started.stdout | from_json).changed
 
     - name: Stop the test load and verify the cluster
       ansible.builtin.include_role:

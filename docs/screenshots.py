@@ -134,8 +134,8 @@ class TerminalSession:
             console = Console(file=devnull, record=True, width=COLUMNS, highlight=False, force_terminal=True)
             for line in lines:
                 console.print(line, no_wrap=True, crop=True)
-            save_svg(console, DOCS / f"{name}.svg", self.title)
-        print(f"docs/{name}.svg")
+            save_svg(console, DOCS / "images" / f"{name}.svg", self.title)
+        print(f"docs/images/{name}.svg")
 
     def _render_line(self, row: int) -> Text:
         line, cursor = Text(), self._screen.cursor
@@ -184,7 +184,7 @@ def capture_chat() -> None:
     """Capture a chat conversation that continues across a failover."""
     with running_cluster("chat") as cluster, ExitStack() as sessions:
         bob = sessions.enter_context(TerminalSession(cluster, "chatclient", "--name", "bob"))
-        bob.expect("nobody has said anything")
+        bob.expect("no messages yet")
         bob.send_line("good morning", "bob: good morning")
         bob.send_line("the talk about consensus begins at ten, room 4", "begins at ten")
         cleo = sessions.enter_context(TerminalSession(cluster, "chatclient", "--name", "cleo"))
@@ -198,12 +198,12 @@ def capture_chat() -> None:
         )
         ann.expect("survives its leader")
         cluster.kill(cluster.leader())
-        ann.expect("looking for a node")
+        ann.expect("reconnecting")
         cluster.leader()
         cleo.send_line("a node was killed just now, and here we are", "here we are")
         ann.expect("here we are")
         ann.send_line("nothing lost on my side", "ann: nothing lost")
-        ann.send_line("/who", "lately here")
+        ann.send_line("/who", "recent authors")
         ann.type("see you at te")
         ann.read_for(SETTLE_S)
         ann.save_screenshot("chat-screen")
@@ -215,7 +215,7 @@ def capture_auction() -> None:
         bob = sessions.enter_context(TerminalSession(cluster, "auctionclient", "--id", "bob", "--auction", "vase"))
         ann = sessions.enter_context(TerminalSession(cluster, "auctionclient", "--id", "ann", "--auction", "vase"))
         for session in (ann, bob):
-            session.expect("there is no auction")
+            session.expect("use /start")
         bob.send_line("/start 15s", "the auction is open")
         ann.expect("the auction is open")
         ann.send_line("100", "success: 100")
@@ -234,7 +234,7 @@ def capture_bank() -> None:
     with running_cluster("bank") as cluster, TerminalSession(cluster, "bankclient") as ann:
         ann.expect("bank>")
         ann.send_line("deposit 17 100", "balance 100")
-        ann.send_line("w 17 250", "refused")
+        ann.send_line("w 17 250", "rejected")
         ann.send_line("", "account:")
         ann.send_line("17", r"transaction \(")
         ann.send_line("transfer", "to account:")

@@ -81,7 +81,7 @@ def build_dashboard(spec: DashboardSpec) -> model.Dashboard:
     builder.timepicker(build.TimePicker().refresh_intervals(["5s", "30s", "5m"]))
     builder.link(
         build.DashboardLink("Paxos")
-        .type(model.DashboardLinkType.DASHBOARD_FILES)
+        .type(model.DashboardLinkType.DASHBOARDS)
         .tags([TAG])
         .include_vars(True)
         .keep_time(True)

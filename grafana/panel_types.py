@@ -135,7 +135,7 @@ def timeseries_panel(
     builder.color_scheme(build.FieldColor().mode(model.FieldColorModeId.PALETTE_CLASSIC_BY_NAME))
     mode = common.GraphThresholdsStyleMode.DASHED if steps else common.GraphThresholdsStyleMode.OFF
     builder.thresholds_style(build_common.GraphThresholdsStyleConfig().mode(mode))
-    builder.draw_style(common.GraphDrawStyle.BARS if bars else common.GraphDrawStyle.GRID_COLOR)
+    builder.draw_style(common.GraphDrawStyle.BARS if bars else common.GraphDrawStyle.LINE)
     if no_value:
         builder.no_value(no_value)
     if stepped:
@@ -155,7 +155,7 @@ def timeseries_panel(
     # Do not connect across gaps, because they indicate a crash.
     builder.span_nulls(False)
     if stacked or bars:
-        builder.stacking(build_common.StackingConfig().mode(common.StackingMode.IMMEDIATE))
+        builder.stacking(build_common.StackingConfig().mode(common.StackingMode.NORMAL))
     legend = build_common.VizLegendOptions().show_legend(True).display_mode(common.LegendDisplayMode.LIST)
     builder.legend(legend.placement(common.LegendPlacement.BOTTOM).calcs([]))
     builder.tooltip(_tooltip())
@@ -165,7 +165,7 @@ def timeseries_panel(
 def state_timeline_panel(title: str, description: str, *queries: Query, names: ValueLabels) -> Panel:
     """Build a state timeline with one row per series."""
     builder = _configure_panel(statetimeline.Panel(), title, description, queries, "none", ((None, NEUTRAL),), names)
-    builder.color_scheme(build.FieldColor().mode(model.FieldColorModeId.ALERT_THRESHOLDS_S))
+    builder.color_scheme(build.FieldColor().mode(model.FieldColorModeId.THRESHOLDS))
     builder.show_value(common.VisibilityMode.AUTO).merge_values(True).row_height(0.85).fill_opacity(80).line_width(0)
     builder.legend(
         build_common.VizLegendOptions()

@@ -131,7 +131,7 @@ LATENCY_BUCKETS: Final = Query(
 REDIRECTS: Final = rate("paxos_client_redirects_total", "when", "on {{when}}")
 CONNECTIONS: Final = gauge("paxos_client_connections")
 REJECTED: Final = rate("paxos_connections_rejected_total", "reason", "{{reason}}")
-PENDING_PROPOSALS: Final = gauge("paxos_proposals_open")
+PENDING_PROPOSALS: Final = gauge("paxos_proposals_pending")
 SESSIONS: Final = gauge("paxos_sessions")
 
 # Client-side metrics
@@ -321,11 +321,11 @@ EPAXOS_LAG: Final = engine_query(
 EPAXOS_RECOVERIES: Final = (
     engine_query(f"sum(rate(paxos_epaxos_recoveries_total{{{NODES}}}[{RATE}]))", "recoveries"),
     engine_query(f"sum(rate(paxos_epaxos_thrifty_fallbacks_total{{{NODES}}}[{RATE}]))", "thrifty fallbacks"),
-    engine_query(f"sum(rate(paxos_epaxos_proposed_again_total{{{NODES}}}[{RATE}]))", "reproposals"),
+    engine_query(f"sum(rate(paxos_epaxos_reproposals_total{{{NODES}}}[{RATE}]))", "reproposals"),
 )
-VIEW_NUMBER: Final = engine_query(f"max by (node) (paxos_view_epoch{{{NODES}}})", NODE_LEGEND)
+VIEW_NUMBER: Final = engine_query(f"max by (node) (paxos_view_number{{{NODES}}})", NODE_LEGEND)
 VIEW_BACKUPS: Final = engine_query(f"max(paxos_view_backups{{{CLUSTER}}})", "backups")
-REPLICATION_LAG: Final = engine_query(f"max by (peer) (paxos_backup_lag_slots{{{CLUSTER}}})", "backup {{peer}}")
+REPLICATION_LAG: Final = engine_query(f"max by (peer) (paxos_replication_lag_slots{{{CLUSTER}}})", "backup {{peer}}")
 
 # Applications
 
@@ -344,8 +344,8 @@ APPLICATION_QUERIES: Final = tuple(
     application_query(metric) for app in APPLICATIONS.values() for metric in app.state_machine().metrics
 )
 """The application metric queries, listed so that tests can look up their `empty_when` conditions."""
-SUBSCRIPTIONS: Final = gauge("paxos_feed_followers")
-SUBSCRIPTION_EVENTS: Final = rate("paxos_feed_events_total", "node", NODE_LEGEND)
+SUBSCRIPTIONS: Final = gauge("paxos_subscriptions")
+SUBSCRIPTION_EVENTS: Final = rate("paxos_subscription_events_total", "node", NODE_LEGEND)
 
 # Scrapes
 

@@ -150,12 +150,14 @@ ALERTS: Final = (
         expr=f"max by (cluster, node) (paxos_disk_free_bytes) < {DISK_FREE_BYTES}",
         for_duration="30s",
         summary=f"{NODE} has {{{{ $value | humanize1024 }}}}B left for its log",
-        description="A node stops voting when its disk is full. If a majority of the disks fill up, writes are rejected.",
+        description="A node stops voting when its disk is full. If a majority of the disks fill up, "
+        "writes are rejected.",
     ),
     AlertRule(
         name="PaxosCertificateExpiring",
         severity="warning",
-        expr=f"max by (cluster, node) (paxos_certificate_end_timestamp_seconds > 0) - time() < {CERTIFICATE_WARNING_S}",
+        expr=f"max by (cluster, node) (paxos_certificate_expiry_timestamp_seconds > 0) - time() < "
+        f"{CERTIFICATE_WARNING_S}",
         for_duration="30s",
         summary=f"{NODE} has a certificate that expires in {SECONDS}",
         description=(
@@ -169,12 +171,14 @@ ALERTS: Final = (
         expr=f"time() - max by (cluster) (last_over_time(paxos_backup_timestamp_seconds[30d])) > {BACKUP_AGE_S}",
         for_duration="0s",
         summary=f"The latest backup of cluster {{{{ $labels.cluster }}}} is {SECONDS} old",
-        description="The scheduled backup is failing, or its host is down. This alert requires node-exporter on that host.",
+        description="The scheduled backup is failing, or its host is down. This alert requires "
+        "node-exporter on that host.",
     ),
     AlertRule(
-        name="PaxosBackupUntried",
+        name="PaxosBackupUnverified",
         severity="warning",
-        expr=f"time() - max by (cluster) (last_over_time(paxos_backup_tried_timestamp_seconds[30d])) > {VERIFICATION_AGE_S}",
+        expr=f"time() - max by (cluster) (last_over_time(paxos_backup_verified_timestamp_seconds[30d])) "
+        f"> {VERIFICATION_AGE_S}",
         for_duration="0s",
         summary=f"No backup of cluster {{{{ $labels.cluster }}}} has been verified for {SECONDS}",
         description=(

@@ -23,7 +23,7 @@ LEADER_SINCE: Final = "cluster:paxos_known_leader_id:changed_timestamp_seconds"
 HEALTH: Final = "cluster:paxos_health:state"
 HEALTH_SINCE: Final = "cluster:paxos_health:changed_timestamp_seconds"
 DECIDED: Final = "cluster:paxos_decided_slot:max"
-PROPOSALS: Final = "cluster:paxos_proposals_open:sum"
+PROPOSALS: Final = "cluster:paxos_proposals_pending:sum"
 LEADER_CHANGES: Final = "cluster:paxos_leader_changes:increase10m_max"
 LATENCY_P99: Final = "cluster:paxos_client_request_duration_seconds:p99_1m"
 
@@ -146,7 +146,7 @@ max by (cluster) (up{{job="{JOB}"}}) * 0 - 1""",
     RecordingRule(
         name=PROPOSALS,
         labels=("cluster",),
-        expr="sum by (cluster) (paxos_proposals_open)",
+        expr="sum by (cluster) (paxos_proposals_pending)",
         description="Number of client commands awaiting a decision.",
     ),
     RecordingRule(

@@ -12,7 +12,7 @@ from paxos_twisted.admin.consistency_check import Verdict, check_consistency, ov
 from paxos_twisted.common.types import NodeId
 from paxos_twisted_lab.local.cluster import LocalCluster
 
-RELAXED_CONFIG: Final = "detector: {delay: 10s}\ntimeouts: {disk_slow: 60s}\n"
+RELAXED_CONFIG: Final = "failure_detector: {timeout: 10s}\ntimeouts: {disk_slow: 60s}\n"
 """Configuration that keeps a slow leader in place. A crashed leader is still detected immediately."""
 
 RELAXED_CLIENT_OPTIONS: Final = ("--dial-timeout=10s", "--read-timeout=10s", "--write-timeout=10s", "--timeout=60s")

@@ -44,9 +44,9 @@ PAGE_TIMEOUT_S: Final = 1200
 
 BACKGROUND_COMMANDS: Final = {
     r"paxosnode|paxosctl archive \w": "",
-    "paxoscluster page": "ctrl-C stops it",
+    "paxoscluster ui": "Ctrl-C to stop",
     "paxosctl status --watch": "leader",
-    "paxosctl targets": "nodes 1, 2, 3",
+    "paxosctl prometheus-sd": "nodes 1, 2, 3",
     "prometheus": "Server is ready",
 }
 """Patterns for long-running commands, each with the output that indicates readiness."""
@@ -104,7 +104,7 @@ def adapt_command(command: str) -> str:
     # A busy host may miss the timing target.
     if report := re.match(r"paxoscluster failover .*--report (\S+)", command):
         return f"{{ {command}}} || grep -m 1 verdict {report[1]}/report.json | grep missed\n"
-    if command == "paxosctl config make --out cluster.yml\n":  # Other examples use the default ports.
+    if command == "paxosctl config generate --out cluster.yml\n":  # Other examples use the default ports.
         return f"{command.rstrip()} --base-port $((PAXOS_BASE_PORT + 90))\n"
     if command.startswith("paxoscluster up"):
         return command.replace("paxoscluster up", "paxoscluster up --detach", 1)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-import paxos_twisted_lab.simulator.mutants  # noqa: F401 - it fills MUTANTS
+import paxos_twisted_lab.simulator.mutants  # noqa: F401 - populates MUTANTS
 from paxos_twisted_lab.simulator.mutation import MUTANTS
 
 ROOT = Path(__file__).parents[1]
@@ -27,9 +27,7 @@ CITATION = re.compile(r"\brules? (\d+(?:(?:, | and |-| to )\d+)*)")
 
 @cache
 def page_anchors(page: Path) -> set[str]:
-    """Return the GitHub anchors of a page's headings, or the recording names in the gallery."""
-    if page.name == "gallery.html":
-        return set(re.findall(r'"name":"([^"]+)","rule":"[^"]+","film":\{', page.read_text()))
+    """Return the GitHub anchors of a page's headings."""
     headings = re.findall(r"^#+ (.+)$", page.read_text(), re.MULTILINE)
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 

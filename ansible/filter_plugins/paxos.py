@@ -188,13 +188,15 @@ def change_problems(
     for key in IMMUTABLE_KEYS:
         if any(change.startswith(f"{key}: ") for change in changes):
             return [
-                f"the nodes' data was written with different settings, which cannot change ({summary}); undo the change "
+                f"the nodes' data was written with different settings, which cannot change ({summary}); "
+                f"undo the change "
                 f"in the inventory, or remove the cluster with destroy.yml"
             ]
     if stop_all:
         return []
     return [
-        f"cluster-wide settings would change: {summary}. To stop all nodes and apply them, pass -e deploy_stop_all=yes, "
+        f"cluster-wide settings would change: {summary}. To stop all nodes and apply them, pass -e "
+        f"deploy_stop_all=yes, "
         f"or undo the change in the inventory"
     ]
 
@@ -266,12 +268,14 @@ def start_problems(
     missing = [host for host in empty if host not in {*allowed, replaced} and ids[host] in members]
     if with_data and len(missing) == 1:
         problems.append(
-            f"{_hosts_have(missing)} no data, but {_hosts_have(with_data)} data. Is its disk mounted? If it is lost, run: "
+            f"{_hosts_have(missing)} no data, but {_hosts_have(with_data)} data. Is its disk mounted? If "
+            f"it is lost, run: "
             f"ansible-playbook replace.yml -e replace_node={missing[0]}"
         )
     elif with_data and missing:
         problems.append(
-            f"{_hosts_have(missing)} no data, but {_hosts_have(with_data)} data. Are their disks mounted? If they are new or lost, run: "
+            f"{_hosts_have(missing)} no data, but {_hosts_have(with_data)} data. Are their disks "
+            f"mounted? If they are new or lost, run: "
             f"ansible-playbook scale.yml -e '{json.dumps({'paxosnode_init_hosts': missing})}'"
         )
     return problems
@@ -419,7 +423,8 @@ def _host_problems(facts: Mapping[str, Any], is_node: bool) -> list[str]:
     for listener in facts["listeners"]:
         if is_node and not listener["is_ours"]:
             problems.append(
-                f"port {listener['port']} is in use by {listener['process']} (pid {listener['pid']}); stop it, or choose other "
+                f"port {listener['port']} is in use by {listener['process']} (pid {listener['pid']}); "
+                f"stop it, or choose other "
                 f"ports with cluster_port and cluster_http_port"
             )
     return problems

@@ -283,16 +283,16 @@ class AdminClient:
     def poll_trace(self, previous: TraceBatch) -> TraceBatch:
         """Fetch the trace lines recorded since the `previous` response."""
         return msgspec.convert(
-            self.post("watch", {"watch": previous.stream_id, "told": previous.total_lines}), TraceBatch
+            self.post("watch", {"stream_id": previous.stream_id, "total_lines": previous.total_lines}), TraceBatch
         )
 
     def recent_segments(self) -> RecordingUpdate:
         """Fetch the flight recorder's most recent messages and client requests."""
-        return self._get_json("/reels", RecordingUpdate)
+        return self._get_json("/segments", RecordingUpdate)
 
     def last_minute_segments(self) -> RecordingUpdate:
         """Fetch the flight recorder's last minute. Busy periods are sampled."""
-        return self._get_json("/reels?minute=1", RecordingUpdate)
+        return self._get_json("/segments?minute=1", RecordingUpdate)
 
     def metrics(self) -> str:
         """Fetch the metrics in the Prometheus text format."""

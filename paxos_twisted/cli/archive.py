@@ -203,7 +203,8 @@ class Archiver:
                 f" through slot {header.slot}" if old_log.slot < header.slot else f"; resuming after slot {header.slot}"
             )
             self._report(
-                f"gap in the archive from {format_time(old_log.last_received_ms)} to {format_time(self._log.started_ms)}: commands are "
+                f"gap in the archive from {format_time(old_log.last_received_ms)} to "
+                f"{format_time(self._log.started_ms)}: commands are "
                 f"missing after slot {old_log.slot}{end}",
                 missing=[old_log.last_received_ms, self._log.started_ms],
             )
@@ -288,7 +289,8 @@ def _print_window(options: GlobalOptions, window: RecoveryWindow) -> None:
         print_json(window._asdict())
         return
     click.echo(
-        f"{format_time(window.start_ms)} to {format_time(window.end_ms)}: recoverable from slot {window.first_slot} to {window.last_slot}"
+        f"{format_time(window.start_ms)} to {format_time(window.end_ms)}: recoverable from slot "
+        f"{window.first_slot} to {window.last_slot}"
     )
     if not window.is_contiguous:
         click.echo("gap in the archive")

@@ -131,7 +131,7 @@ def choose_backup_source(apis: dict[NodeId, AdminClient]) -> AdminClient | None:
     return apis[
         max(
             statuses,
-            key=lambda node: (statuses[node].role != "forgotten", statuses[node].epoch, statuses[node].applied),
+            key=lambda node: (statuses[node].role != "fenced", statuses[node].epoch, statuses[node].applied),
         )
     ]
 
@@ -201,8 +201,8 @@ class _TeeReader:
         self._source = source
         self._out = out
 
-    def scan(self, size: int, /) -> bytes:
-        data = self._source.scan(size)
+    def read(self, size: int, /) -> bytes:
+        data = self._source.read(size)
         try:
             self._out.write(data)
         except OSError as error:
@@ -309,6 +309,7 @@ def _print_summary(options: GlobalOptions, file: Path, reader: BackupReader, out
         print_json({"file": str(file), "bytes": size, **msgspec.structs.asdict(header), "digest": reader.digest})
         return
     click.echo(
-        f"{file} {outcome}: cluster {header.cluster}, {header.application}, after slot {header.slot}, {format_time(header.wall_time_ms)}, "
+        f"{file} {outcome}: cluster {header.cluster}, {header.application}, after slot {header.slot}, "
+        f"{format_time(header.wall_time_ms)}, "
         f"{size:,} bytes"
     )

@@ -147,7 +147,7 @@ def check_history_command(
 
     \b
     Exit codes: 0 ok, 2 invalid arguments or file, 3 violation, 4 unknown.
-    """
+    """  # noqa: D301 - Click interprets \b
     try:
         model_name = model_name or detect_model(files)
         checked = check_files(files, model_name, max_steps, fresh=initial_state == "empty")

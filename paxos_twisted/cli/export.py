@@ -64,7 +64,7 @@ def export(options: GlobalOptions, file: Path, until: RecoveryTarget | None) -> 
     \b
       paxosctl export shop.backup > shop.jsonl
       paxosctl restore shop.jsonl all
-    """
+    """  # noqa: D301 - Click interprets \b
     if until is not None and not file.is_dir():
         raise click.UsageError("--until requires an archive directory; a backup contains a single state.")
     for line in export_rows(read_archive(file, until) if file.is_dir() else read_backup(file)):

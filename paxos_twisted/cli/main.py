@@ -351,7 +351,7 @@ def fault(options: GlobalOptions, node: str, action: str, rules: tuple[str, ...]
     A rule is `SRC->DST` or `SRC<->DST` (node IDs or `*`), followed by any of: partition, loss=, delay=, jitter=,
     duplicate=, reorder=, pause=, kinds=. Rules apply to a node's outbound messages. A partition also drops inbound
     messages.
-    """
+    """  # noqa: D301 - Click interprets \b
     config = options.config()
     apis = options.apis(config)
     nodes = [apis[node_id] for node_id in select_nodes(config, node)]

@@ -144,7 +144,7 @@ def _run_change(options: GlobalOptions, action: str, nodes: tuple[int, ...], wai
             from_config,
             _target_member_ids(action, nodes, config, _latest_status(statuses)),
         )
-    _print_members(options, config, _discover_statuses(options, config))
+    _print_members(options, config, _discover_statuses(options, config), _latest_status(statuses).epoch)
 
 
 def _discover_statuses(
@@ -206,7 +206,7 @@ def _latest_status(statuses: Statuses) -> NodeStatus:
 def _detect_split_cluster(statuses: Statuses) -> str:
     """Return an error message if disjoint groups of nodes bootstrapped separate clusters, or ""."""
     reachable = [status for status in statuses.values() if isinstance(status, NodeStatus)]
-    reachable = [status for status in reachable if status.learner is None and status.role != "forgotten"]
+    reachable = [status for status in reachable if status.learner is None and status.role != "fenced"]
     for first, other in combinations(reachable, 2):
         storage_ids, other_storage_ids = (
             {member.storage_id for member in status.members} - {""} for status in (first, other)
@@ -223,7 +223,10 @@ def _detect_split_cluster(statuses: Statuses) -> str:
     return ""
 
 
-def _print_members(options: GlobalOptions, config: Config, statuses: Statuses) -> NoReturn:
+def _print_members(
+    options: GlobalOptions, config: Config, statuses: Statuses, previous_epoch: int | None = None
+) -> NoReturn:
+    """Print the members and exit. With `previous_epoch`, JSON output also reports whether the epoch changed."""
     latest = _latest_status(statuses)
     learners = {
         node: status.learner for node, status in statuses.items() if isinstance(status, NodeStatus) and status.learner
@@ -231,7 +234,8 @@ def _print_members(options: GlobalOptions, config: Config, statuses: Statuses) -
     since_ms = {member.node: _join_time_ms(member, statuses) for member in latest.members}
     if options.is_json:
         by_id = sorted(latest.members, key=lambda member: member.node)
-        print_json({"epoch": latest.epoch, "members": by_id, "since_ms": since_ms, "learners": learners})
+        change = {} if previous_epoch is None else {"changed": latest.epoch != previous_epoch}
+        print_json({"epoch": latest.epoch, "members": by_id, "since_ms": since_ms, "learners": learners, **change})
         raise SystemExit(EXIT_OK)
     table = Table(box=None, pad_edge=False, header_style="dim")
     for name in ("node", "address", "type", "since", "slots", "up", ""):
@@ -534,7 +538,7 @@ def _wait_for_majority(options: GlobalOptions, config: Config, latest: NodeStatu
 
 
 def _is_fenced(status: NodeStatus | NodeError | None, latest: NodeStatus) -> bool:
-    return isinstance(status, NodeStatus) and (status.role, status.epoch) == ("forgotten", latest.epoch)
+    return isinstance(status, NodeStatus) and (status.role, status.epoch) == ("fenced", latest.epoch)
 
 
 def _has_mismatched_addresses(status: NodeStatus | NodeError, latest: NodeStatus) -> bool:
@@ -677,7 +681,8 @@ def _reconfigure(
             old_apis.reverse()  # Otherwise a partitioned node could accept every attempt.
         if now >= deadline and is_decided:
             waiting = [
-                f"node {node}: {status if isinstance(status, NodeError) else status.not_ready or 'not in the new epoch yet'}"
+                f"node {node}: "
+                f"{status if isinstance(status, NodeError) else status.not_ready or 'not in the new epoch yet'}"
                 for node, status in statuses.items()
                 if not (status in in_new_epoch and isinstance(status, NodeStatus) and status.ready)
             ]

@@ -134,7 +134,8 @@ def read_archive(directory: Path, until: RecoveryTarget | None) -> RestoredState
     candidates = [path for path, first_entry in logs if until is None or _starts_before(first_entry, until)]
     if not candidates:
         fail(
-            f"{directory} starts after the recovery target: {format_time(logs[0][1].wall_time_ms)}, after slot {logs[0][1].segment.slot}"
+            f"{directory} starts after the recovery target: {format_time(logs[0][1].wall_time_ms)}, "
+            f"after slot {logs[0][1].segment.slot}"
         )
     path = candidates[-1]
     # A later log may restart from a lower slot number.
@@ -162,13 +163,15 @@ def read_archive(directory: Path, until: RecoveryTarget | None) -> RestoredState
             click.echo(f"{problem}; commands after slot {replayer.state.applied} were not restored", err=True)
     if not reached_target and path == logs[-1][0]:
         fail(
-            f"{directory} ends at {format_time(replayer.time_ms)}, after slot {replayer.state.applied}. Omit --until to "
+            f"{directory} ends at {format_time(replayer.time_ms)}, after slot {replayer.state.applied}. "
+            f"Omit --until to "
             "restore the latest state. (On an idle cluster, the archive's end time advances once a "
             "minute.)"
         )
     if not reached_target:
         fail(
-            f"{directory} has a gap between {format_time(replayer.time_ms)}, after slot {replayer.state.applied}, and the "
+            f"{directory} has a gap between {format_time(replayer.time_ms)}, after slot "
+            f"{replayer.state.applied}, and the "
             "next backup; choose a target before or after the gap"
         )
     return replayer.restored_state()

@@ -221,9 +221,9 @@ def _render_peers(peers: Mapping[str, PeerStatus]) -> Text:
 
 
 def _render_unreachable_role(state: str | None) -> Text:
-    if state == "frozen":
+    if state == "paused":
         return Text("❄ paused", "blue")
-    return Text("✗ dead" if state == "gone" else "✗ unreachable", "red")
+    return Text("✗ dead" if state == "exited" else "✗ unreachable", "red")
 
 
 def _find_diverged_hashes(reachable: Mapping[NodeId, NodeStatus]) -> set[str]:

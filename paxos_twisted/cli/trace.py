@@ -145,7 +145,8 @@ def print_trace(request_trace: RequestTrace) -> None:
     start_us = request_trace.steps[0].time_us
     slot_text = f"slot {request_trace.slot}" if request_trace.slot != NO_SLOT else "no slot used"
     click.echo(
-        f"client {request_trace.client}, request {request_trace.seq}: {request_trace.latency_us / 1000:.1f} ms, {slot_text}"
+        f"client {request_trace.client}, request {request_trace.seq}: "
+        f"{request_trace.latency_us / 1000:.1f} ms, {slot_text}"
     )
     table = Table(box=None, show_header=False, padding=(0, 2, 0, 0))
     table.add_column(justify="right", style="dim")

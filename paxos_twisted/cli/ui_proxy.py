@@ -75,7 +75,7 @@ class _ProxyServer(ThreadingHTTPServer):
         match method, *rest:
             case "GET", "":
                 return 200, "text/html; charset=utf-8", self._html
-            case "GET", node, endpoint if node in self._apis and re.fullmatch(r"reels\?after=[0-9]+", endpoint):
+            case "GET", node, endpoint if node in self._apis and re.fullmatch(r"segments\?after=[0-9]+", endpoint):
                 return 200, "application/json", self._apis[node].get(f"/{endpoint}")
             case "POST", node, action if node in self._apis and action in (RESIGN, HEAL, *FAULT_RULES):
                 api = self._apis[node]

@@ -70,8 +70,8 @@ def list_users(options: GlobalOptions) -> None:
     table = Table("user", "permissions", "quota usage", box=box.SIMPLE_HEAD, pad_edge=False)
     table.add_row("operator", "all")
     for account in accounts:
-        usage = f"{account['bytes'] / 2**20:.0f} of {account['bytes_max'] / 2**20:.0f} MiB"
-        table.add_row(account["name"], ", ".join(account["rights"]), usage)
+        usage = f"{account['bytes'] / 2**20:.0f} of {account['quota_bytes'] / 2**20:.0f} MiB"
+        table.add_row(account["name"], ", ".join(account["permissions"]), usage)
     Console(markup=False, highlight=False).print(table)
 
 
@@ -85,7 +85,7 @@ def add_user(options: GlobalOptions, name: str, permissions: tuple[str, ...]) ->
     """Create a user, or replace a user's permissions."""
     if "" in permissions:
         raise click.UsageError("--permission must not be empty. Example: --permission 'account 17'")
-    _change_user(options, options.config(), "set", name, {"rights": permissions})
+    _change_user(options, options.config(), "set", name, {"permissions": permissions})
 
 
 @user_group.command("passwd")
@@ -94,7 +94,7 @@ def add_user(options: GlobalOptions, name: str, permissions: tuple[str, ...]) ->
 def set_password(options: GlobalOptions, name: str) -> None:
     """Set a user's password, for use with a client's --user option."""
     config = options.config()
-    _change_user(options, config, "password", name, {"key": hash_token(_prompt_password_token(config, name))})
+    _change_user(options, config, "password", name, {"token_hash": hash_token(_prompt_password_token(config, name))})
 
 
 @user_group.command("token")
@@ -105,7 +105,7 @@ def create_token(options: GlobalOptions, name: str, days: int) -> None:
     """Create and print an access token for a user."""
     token = f"{name}:{secrets.token_urlsafe(32)}"
     expiry_ms = int(time.time() + days * DAY_S) * 1000
-    _change_user(options, options.config(), "token", name, {"ends_ms": expiry_ms, "key": hash_token(token)})
+    _change_user(options, options.config(), "token", name, {"expires_ms": expiry_ms, "token_hash": hash_token(token)})
     click.echo(token)
 
 
@@ -117,7 +117,7 @@ def create_token(options: GlobalOptions, name: str, days: int) -> None:
 @pass_options
 def set_quota(options: GlobalOptions, name: str, mib: int | None) -> None:
     """Limit a user's share of the application state."""
-    _change_user(options, options.config(), "limit", name, {"bytes_max": (mib or 0) * 2**20})
+    _change_user(options, options.config(), "quota", name, {"quota_bytes": (mib or 0) * 2**20})
 
 
 @user_group.command("revoke-credentials")
@@ -129,7 +129,7 @@ def revoke_credentials(options: GlobalOptions, name: str) -> None:
     NAME may also be a removed node, such as node-4, to revoke its certificate.
     """
     config = options.config()
-    _change_user(options, config, "log-out", name, _revocation_fields(config, name))
+    _change_user(options, config, "revoke", name, _revocation_fields(config, name))
     if name.startswith(f"{NODE}-") and config.cert_dir.is_dir():
         _append_revocation(config.cert_dir / REVOCATION_FILE, name)
 
@@ -140,7 +140,7 @@ def revoke_credentials(options: GlobalOptions, name: str) -> None:
 def delete_user(options: GlobalOptions, name: str) -> None:
     """Delete a user and revoke their credentials."""
     config = options.config()
-    _change_user(options, config, "remove", name, _revocation_fields(config, name))
+    _change_user(options, config, "delete", name, _revocation_fields(config, name))
 
 
 def _revocation_fields(config: Config, name: str) -> dict[str, Any]:
@@ -154,7 +154,7 @@ def _change_user(options: GlobalOptions, config: Config, kind: str, name: str, f
     apis = options.apis(config)
     # A compromised node could falsely acknowledge its own revocation.
     others = [api for api in apis.values() if name != f"{NODE}-{api.node}"]
-    _send_user_request(others or list(apis.values()), {"kind": kind, "name": name, "rights": (), **fields})
+    _send_user_request(others or list(apis.values()), {"kind": kind, "name": name, "permissions": (), **fields})
 
 
 @click.command(epilog=EXIT_CODES_HELP)
@@ -170,7 +170,7 @@ def audit(options: GlobalOptions) -> None:
         {"node": node, **entry}
         for node, response in responses.items()
         if not isinstance(response, NodeError)
-        for entry in response["orders"]
+        for entry in response["entries"]
     ]
     entries.sort(key=itemgetter("time_ms"))
     if options.is_json:
@@ -179,7 +179,7 @@ def audit(options: GlobalOptions) -> None:
         table = Table("date (UTC)", "node", "user", "from", "request", "outcome", box=box.SIMPLE_HEAD, pad_edge=False)
         for entry in entries:
             timestamp = time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(entry["time_ms"] / 1000))
-            table.add_row(timestamp, *(str(entry[name]) for name in ("node", "user", "address", "order", "outcome")))
+            table.add_row(timestamp, *(str(entry[name]) for name in ("node", "user", "address", "request", "outcome")))
         Console(markup=False, highlight=False).print(table)
     if failed:
         fail("; ".join(f"node {node}: {error}" for node, error in failed.items()), EXIT_UNKNOWN)

@@ -87,7 +87,7 @@ def make_config(
     hosts: Sequence[str] = ("127.0.0.1",),
     ports: Sequence[tuple[int, int]] | None = None,
     nodes: int | None = None,
-    extra_yaml: str = "",
+    extra_config: str = "",
 ) -> str:
     """Generate the YAML configuration for a cluster of 2f+1 nodes.
 
@@ -102,7 +102,7 @@ def make_config(
         hosts: Hosts to assign to the nodes in round-robin order.
         ports: An explicit (peer port, HTTP port) pair for each node, overriding `base_port`.
         nodes: An explicit node count, overriding `f`. Primary-backup allows even counts.
-        extra_yaml: Additional top-level lines, such as "alpha: 8".
+        extra_config: Additional top-level lines, such as "alpha: 8".
 
     Raises:
         ValueError: The node count is out of range, or `ports` does not have one pair per node.
@@ -119,7 +119,7 @@ def make_config(
         f"engine: {engine}",
         f"application: {_quote(APPLICATIONS[application].spec)}",
         f"profile: {profile}",
-        *extra_yaml.splitlines(),
+        *extra_config.splitlines(),
         "nodes:",
     ]
     for i, (port, http_port) in enumerate(pairs, 1):

@@ -100,10 +100,10 @@ def test_merge_sorts_events_across_nodes() -> None:
 @pytest.mark.parametrize(
     ("event", "text"),
     [
-        (NodeEvent(0, "leader", peer=3, rnd=7), "leads, in round 7"),
+        (NodeEvent(0, "leader", peer=3, rnd=7), "becomes leader in round 7"),
         (NodeEvent(0, "leader", peer=1, rnd=7), "follows node 1"),
-        (NodeEvent(0, "leader", peer=-1, cause="suspect"), "knows no leader (suspect)"),
-        (NodeEvent(0, "link_lost", peer=2), "has lost the link to node 2"),
+        (NodeEvent(0, "leader", peer=-1, cause="suspect"), "has no leader (suspect)"),
+        (NodeEvent(0, "link_lost", peer=2), "loses the connection to node 2"),
         (NodeEvent(0, "eclipse"), "eclipse"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",

@@ -78,14 +78,14 @@ def test_table_shows_counts_and_explanation(tmp_path: Path) -> None:
         "clients     2",
         "steps       3 (lazy)",
         "",
-        "No order of the operations explains this answer:",
+        "No linearization explains this response:",
         "    balance 1 -> balance 0 [request 1 of client 1, from 2.000 ms to 3.000 ms, lines 3 and 4]",
-        "Took effect before it, the last ones:",
+        "Most recent operations linearized before it:",
         "    deposit 1 5 -> balance 5 [request 1 of client 0, from 0.000 ms to 1.000 ms, lines 1 and 2]",
-        "The situation then:",
-        "    account 1 holds 5",
-        "Nothing else was open that could have changed it.",
-        "The rest of the history is not needed to see this.",
+        "State at that point:",
+        "    account 1 has balance 5",
+        "No concurrent operation could have changed the state.",
+        "The violation does not depend on the rest of the history.",
     ]
 
 
@@ -93,7 +93,7 @@ def test_json_identifies_violating_request(tmp_path: Path) -> None:
     report = json.loads(invoke(save_history(tmp_path, STALE_READ), "--json").stdout)
     assert report["violation"] == {"client": 1, "seq": 1, "keys": [1], "line": 4}
     assert report["operations"] == report["answered"] == 2
-    assert report["explanation"][0] == "No order of the operations explains this answer:"
+    assert report["explanation"][0] == "No linearization explains this response:"
 
 
 def test_multiple_files_are_merged(tmp_path: Path) -> None:
@@ -141,7 +141,7 @@ def test_mismatched_reply_is_a_violation() -> None:
     recorded.ok(0, 5, 1, BankResult(2, 0), 1)
     verdict = check_loaded_history(BankModel(), recorded)
     assert verdict.outcome is Outcome.VIOLATION
-    assert "account 2: that is the answer to another request" in verdict.findings[0]
+    assert "account 2: the result belongs to a different request" in verdict.findings[0]
 
 
 def test_check_history_python_api(tmp_path: Path) -> None:

@@ -60,13 +60,13 @@ def test_interrupt_exits_with_status_130() -> None:
 def config(tmp_path: Path) -> Path:
     """Generate a configuration whose nodes are not running."""
     path = tmp_path / "cluster.yml"
-    assert CliRunner().invoke(main.cli, ["config", "make", "--cluster", "test", "--out", str(path)]).exit_code == 0
+    assert CliRunner().invoke(main.cli, ["config", "generate", "--cluster", "test", "--out", str(path)]).exit_code == 0
     return path
 
 
 def test_invalid_generated_config_is_not_written(tmp_path: Path) -> None:
     path = tmp_path / "cluster.yml"
-    result = CliRunner().invoke(main.cli, ["config", "make", "--hosts", "db1,db 2,[::1]", "--out", str(path)])
+    result = CliRunner().invoke(main.cli, ["config", "generate", "--hosts", "db1,db 2,[::1]", "--out", str(path)])
     assert result.exit_code == 2
     assert (
         result.stderr == f'{path}:8: nodes[1].address: "db 2:7302": "db 2" is neither a host name nor an IP address\n'
@@ -125,11 +125,11 @@ def test_recovered_and_original_clusters_are_not_merged(config: Path, monkeypatc
     recovered = make_status(3, epoch=1, recovery_id="2026-12-22 10:00:00 UTC 5f", members=members[2:])
     statuses = make_statuses(n1=make_status(1, members=members), n3=recovered)
     monkeypatch.setattr(member_commands, "fetch_statuses", lambda apis: statuses)
-    result = CliRunner().invoke(main.cli, ["members", "set", "--config", str(config)])
+    result = CliRunner().invoke(main.cli, ["member", "apply", "--config", str(config)])
     assert (result.exit_code, result.stderr.partition(":")[0]) == (1, "two clusters are running")
 
 
-@pytest.mark.parametrize(("epoch", "code", "text"), [(0, 4, "do not stop or erase"), (1, 0, "nothing to do")])
+@pytest.mark.parametrize(("epoch", "code", "text"), [(0, 4, "Do not stop or erase"), (1, 0, "nothing to do")])
 def test_retried_change_waits_for_new_majority(
     config: Path, monkeypatch: pytest.MonkeyPatch, epoch: int, code: int, text: str
 ) -> None:
@@ -139,7 +139,7 @@ def test_retried_change_waits_for_new_majority(
         n1=make_status(1, epoch=epoch, storage_id="a", members=members), n2=make_status(2, epoch=1, members=members)
     )
     monkeypatch.setattr(member_commands, "fetch_statuses", lambda apis: statuses)
-    result = CliRunner().invoke(main.cli, ["members", "remove", "2", "3", "--wait", "1ms", "--config", str(config)])
+    result = CliRunner().invoke(main.cli, ["member", "remove", "2", "3", "--wait", "1ms", "--config", str(config)])
     assert (result.exit_code, text in result.stderr) == (code, True), result.stderr
 
 
@@ -148,7 +148,7 @@ def test_concurrent_membership_change_is_reported(config: Path, monkeypatch: pyt
     samples = [make_statuses(n1=make_status(1, epoch=epoch, members=members)) for epoch in (1, 1, 0)]
     monkeypatch.setattr(member_commands, "fetch_statuses", lambda apis: samples.pop())
     monkeypatch.setattr(member_commands, "_prepare_snapshots", lambda *_: None)
-    result = CliRunner().invoke(main.cli, ["members", "remove", "2", "3", "--config", str(config)])
+    result = CliRunner().invoke(main.cli, ["member", "remove", "2", "3", "--config", str(config)])
     assert (result.exit_code, result.stderr.partition(";")[0]) == (1, "the membership was changed concurrently")
 
 
@@ -189,7 +189,7 @@ def test_multistep_change_rechecks_nodes_between_steps(
     monkeypatch.setattr(member_commands, "_submit_reconfiguration", submit)
     for step in "_check_addresses", "_prepare_snapshots":
         monkeypatch.setattr(member_commands, step, lambda *_: None)
-    result = CliRunner().invoke(main.cli, ["members", "set", "--wait", "10m", "--config", str(path)])
+    result = CliRunner().invoke(main.cli, ["member", "apply", "--wait", "10m", "--config", str(path)])
     assert (requests, result.exit_code, text in result.stderr) == ([[1, 2, 3, 4, 5]], code, True), result.stderr
 
 
@@ -210,7 +210,7 @@ def test_no_partitions_mode_requires_reachable_first_primary(config: Path, monke
         for node in range(2, 6)
     }
     monkeypatch.setattr(member_commands, "fetch_statuses", lambda apis: statuses | {1: UNREACHABLE})
-    result = CliRunner().invoke(main.cli, ["members", "remove", "5", "--config", str(config)])
+    result = CliRunner().invoke(main.cli, ["member", "remove", "5", "--config", str(config)])
     assert (result.exit_code, "node 1 is unreachable" in result.stderr) == (1, True), result.stderr
 
 

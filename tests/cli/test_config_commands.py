@@ -22,12 +22,12 @@ def invoke(*args: object, env: dict[str, str | None] | None = None) -> Result:
 def config(tmp_path: Path) -> Path:
     """Generate a configuration and its certificates."""
     path = tmp_path / "cluster.yml"
-    assert invoke("config", "make", "--out", path).exit_code == 0
+    assert invoke("config", "generate", "--out", path).exit_code == 0
     return path
 
 
 def test_generated_config_passes_validation(tmp_path: Path) -> None:
-    generated = invoke("config", "make", "-f", 2, "--cluster", "five", "--profile", "lab")
+    generated = invoke("config", "generate", "-f", 2, "--cluster", "five", "--profile", "lab")
     path = tmp_path / "c.yml"
     path.write_text(generated.stdout)
     assert len(load(path).members) == 5
@@ -37,14 +37,14 @@ def test_generated_config_passes_validation(tmp_path: Path) -> None:
 
 
 def test_generate_assigns_one_node_per_host() -> None:
-    generated = invoke("config", "make", "--hosts", "10.0.0.1,10.0.0.2,10.0.0.3,10.0.0.4,10.0.0.5")
+    generated = invoke("config", "generate", "--hosts", "10.0.0.1,10.0.0.2,10.0.0.3,10.0.0.4,10.0.0.5")
     assert [str(node.address) for node in parse(generated.stdout).nodes] == [f"10.0.0.{n}:730{n}" for n in range(1, 6)]
-    assert invoke("config", "make", "--hosts", "10.0.0.1,10.0.0.2", "-f", 1).exit_code == 2
+    assert invoke("config", "generate", "--hosts", "10.0.0.1,10.0.0.2", "-f", 1).exit_code == 2
 
 
 def test_generate_does_not_overwrite(config: Path) -> None:
     before = config.read_bytes()
-    result = invoke("config", "make", "--out", config)
+    result = invoke("config", "generate", "--out", config)
     assert result.exit_code == 1
     assert "exists" in result.stderr
     assert config.read_bytes() == before
@@ -95,7 +95,7 @@ def test_check_reports_errors_as_json(config: Path) -> None:
         pytest.param(
             ["-c", "CONFIG", "--timeout", "5", "status"], 2, "is not a duration", id="duration without a unit"
         ),
-        pytest.param(["config", "make", "-f", "9"], 2, "range", id="a cluster that is too large"),
+        pytest.param(["config", "generate", "-f", "9"], 2, "range", id="a cluster that is too large"),
     ],
 )
 def test_invalid_arguments_produce_usage_error(
@@ -122,12 +122,12 @@ def test_config_is_discovered(config: Path, monkeypatch: pytest.MonkeyPatch, sou
 
 def test_leader_commands_fail_with_leaderless_engine(tmp_path: Path) -> None:
     path = tmp_path / "cluster.yml"
-    invoke("config", "make", "--engine", "epaxos", "--out", path)
+    invoke("config", "generate", "--engine", "epaxos", "--out", path)
     result = invoke("-c", path, "leader")
     assert (result.exit_code, result.stderr) == (1, "engine epaxos has no leader; every node serves clients\n")
     kill_result = CliRunner().invoke(cluster_cli, ["kill", "leader", "--dir", str(tmp_path)])
     assert kill_result.exit_code == 2
-    assert "name a node: 1, 2, 3" in kill_result.stderr
+    assert "specify a node: 1, 2, 3" in kill_result.stderr
 
 
 def test_stopped_cluster_is_reported_as_unreachable(config: Path) -> None:
@@ -148,5 +148,5 @@ def test_revocation_is_not_sent_to_the_revoked_node(config: Path, monkeypatch: p
     """An attacker at that node's address could falsely acknowledge the revocation."""
     contacted: list[int] = []
     monkeypatch.setattr(AdminClient, "post", lambda api, *args: contacted.append(api.node))
-    assert invoke("-c", config, "users", "log-out", "node-1").exit_code == 0
+    assert invoke("-c", config, "user", "revoke-credentials", "node-1").exit_code == 0
     assert contacted == [2]

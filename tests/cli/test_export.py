@@ -22,7 +22,7 @@ from tests.apps import recorded
 CONFIG = """
 cluster: local
 application: {}
-security: clear
+security: plaintext
 nodes: [{{id: 1, address: "127.0.0.1:7101", data_dir: data}}]
 """
 
@@ -95,24 +95,24 @@ VALID_ROWS: dict[str, dict[str, tuple[Any, Any]]] = {
 @pytest.mark.parametrize(
     ("name", "table", "replacement", "message"),
     [
-        ("bank", "accounts", (1, -5), "table accounts, key 1: a balance"),
-        ("bank", "accounts", (1, 2**64 - 1), "table accounts, key 1: a balance"),
-        ("bank", "accounts", (-1, 5), "table accounts, key -1: an account"),
-        ("chat", "messages", None, 'table messages, key ["r",0]: it is missing'),
+        ("bank", "accounts", (1, -5), "table accounts, key 1: balance must"),
+        ("bank", "accounts", (1, 2**64 - 1), "table accounts, key 1: balance must"),
+        ("bank", "accounts", (-1, 5), "table accounts, key -1: account number"),
+        ("chat", "messages", None, 'table messages, key ["r",0]: the message is missing'),
         (
             "chat",
             "messages",
             (["r", 0], [MESSAGE_ID, 9, "a", "longer"]),
-            'table rooms, key "r": its messages count for 55',
+            'table rooms, key "r": the recorded size is 50 bytes, but the messages total 55',
         ),
-        ("chat", "rooms", ("r", [0, 2**60, 50, 9]), 'table rooms, key "r": its positions'),
-        ("chat", "rooms", None, 'table messages, key ["r",0]: no room'),
-        ("chat", "ids", None, 'table messages, key ["r",0]: the table ids'),
+        ("chat", "rooms", ("r", [0, 2**60, 50, 9]), 'table rooms, key "r": the position range'),
+        ("chat", "rooms", None, 'table messages, key ["r",0]: the message is not in any room'),
+        ("chat", "ids", None, 'table messages, key ["r",0]: the ids table'),
         ("chat", "horizon", (0, 2**64 - 1), "table horizon, key 0"),
         ("kv", "entries", ("", ""), 'table entries, key ""'),
         ("kv", "owners", (7, [1000, 2, ["k"]]), "application kv has no table 'owners'"),
-        ("auction", "events", None, 'table events, key ["a",0]: it is missing'),
-        ("auction", "auctions", None, 'table events, key ["a",0]: no auction'),
+        ("auction", "events", None, 'table events, key ["a",0]: the event is missing'),
+        ("auction", "auctions", None, 'table events, key ["a",0]: the event is not in any auction'),
         ("auction", "auctions", ("a", [1, 9, 0, 0, 9, -5, "", 0, 0, 1]), 'table auctions, key "a"'),
         ("auction", "horizons", (0, -1), "table horizons, key 0"),
     ],

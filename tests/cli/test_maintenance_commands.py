@@ -1,5 +1,6 @@
 """Tests for membership, backup and recovery commands with starting, failed or misconfigured nodes."""
 
+import json
 from collections.abc import Mapping
 from io import BytesIO
 from pathlib import Path
@@ -108,6 +109,12 @@ def test_starting_member_is_not_treated_as_new(cluster: FakeCluster) -> None:
     assert not cluster.reconfigurations
 
 
+def test_json_output_reports_whether_membership_changed(cluster: FakeCluster) -> None:
+    cluster.add_members(member(1), member(2), member(3))
+    for changed in (True, False):
+        assert json.loads(cluster.invoke("member remove 2 3 --output json").stdout)["changed"] is changed
+
+
 def test_starting_node_cannot_be_added(cluster: FakeCluster) -> None:
     cluster.add_members(member(1))
     cluster.add_learner(2)
@@ -120,7 +127,7 @@ def test_stale_config_does_not_override_membership(cluster: FakeCluster) -> None
     staying = [member(3, port=9000), member(4), member(5)]
     cluster.add_members(member(1), member(2), *staying)
     assert cluster.invoke("member list").stdout.count("follower") == 4
-    assert cluster.invoke("members remove 1 2").exit_code == 0
+    assert cluster.invoke("member remove 1 2").exit_code == 0
     assert cluster.reconfigurations == [staying]
 
 
@@ -229,7 +236,7 @@ def test_node_failure_during_change_is_reported(cluster: FakeCluster) -> None:
     cluster.add_learner(2)
     cluster.add_learner(3)
     cluster.crash_on["members"] = [3]
-    result = cluster.invoke("members set --wait 300ms")
+    result = cluster.invoke("member apply --wait 300ms")
     assert (result.exit_code, result.stderr.startswith("the membership has changed, but node 3: ")) == (4, True), (
         result.stderr
     )
@@ -256,7 +263,7 @@ def test_backup_fails_over_to_another_node(cluster: FakeCluster, monkeypatch: py
             del cluster.statuses[str(api.address)]
             raise UNREACHABLE
         file.touch()
-        return Mock(head=Mock(date_ms=0))
+        return Mock(header=Mock(wall_time_ms=0))
 
     cluster.add_members(member(1), member(2), member(3))
     monkeypatch.setattr(backup_commands, "download_backup", download_backup)
@@ -270,7 +277,7 @@ def test_backup_with_stale_config_discovers_current_member(
         if api.node == 1:
             raise NodeRejectedError("node 1 is no longer a member", 403)
         file.touch()
-        return Mock(head=Mock(date_ms=0))
+        return Mock(header=Mock(wall_time_ms=0))
 
     cluster.add_members(member(4))
     cluster.statuses[member(1).http] = make_status(1, ready=False, epoch=1, members=[member(4)])

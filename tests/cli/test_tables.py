@@ -139,7 +139,7 @@ def test_local_process_states_are_displayed() -> None:
     statuses = make_statuses(
         n2=NodeUnreachableError("its process is frozen"), n3=NodeUnreachableError("its process is gone")
     )
-    states = {NodeId(1): "running", NodeId(2): "frozen", NodeId(3): "gone"}
+    states = {NodeId(1): "running", NodeId(2): "paused", NodeId(3): "exited"}
     screen = to_text(render_cluster_status("test", statuses, states))
     assert "❄ paused" in screen
     assert "✗ dead" in screen

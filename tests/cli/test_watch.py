@@ -66,13 +66,15 @@ def test_poll_fails_if_no_node_is_reachable(monkeypatch: pytest.MonkeyPatch) -> 
 
 LINES = (
     TraceLine(
-        0, 3, "Accept", 'Vote for "deposit 17 100" in slot 5, round 1003.', (1, 2), slot=5, count=1, clients=("5d3e",)
+        0, 3, "Accept", 'proposes "deposit 17 100" in slot 5, round 1003', (1, 2), slot=5, count=1, clients=("5d3e",)
     ),
-    TraceLine(1, 1, "Learn", "I have voted in slot 5, round 1003.", (3,), slot=5, count=1),
+    TraceLine(1, 1, "Learn", "voted in slot 5, round 1003", (3,), slot=5, count=1),
     TraceLine(2, 3, DECIDED, 'slot 5: "deposit 17 100"', slot=5, count=1, clients=("5d3e",)),
     TraceLine(3, 1, DECIDED, 'slot 5: "deposit 17 100"', slot=5, count=1, clients=("5d3e",)),
-    TraceLine(4, 2, "Prepare", "Promise me round 2002. What have you voted for from slot 6 on?", (1,), slot=6, count=1),
-    TraceLine(5, 2, "leader", "leads, in round 2002"),
+    TraceLine(
+        4, 2, "Prepare", "requests a promise for round 2002 and the votes for slot 6 onward", (1,), slot=6, count=1
+    ),
+    TraceLine(5, 2, "leader", "becomes leader in round 2002"),
 )
 
 
@@ -108,11 +110,11 @@ def test_output_wraps_at_80_columns(monkeypatch: pytest.MonkeyPatch) -> None:
     assert (
         out.getvalue()
         == """\
-00:00.000  3 → all  Accept: Vote for "deposit 17 100" in slot 5, round 1003.
-00:00.000  1 → 3    Learn: I have voted in slot 5, round 1003.
+00:00.000  3 → all  Accept: proposes "deposit 17 100" in slot 5, round 1003
+00:00.000  1 → 3    Learn: voted in slot 5, round 1003
 00:00.000  3        ✓ decided slot 5: "deposit 17 100"  client 5d3e
-00:00.000  2 → 1    Prepare: Promise me round 2002. What have you voted for from
-                    slot 6 on?
-00:00.000  2        leads, in round 2002
+00:00.000  2 → 1    Prepare: requests a promise for round 2002 and the votes for
+                    slot 6 onward
+00:00.000  2        becomes leader in round 2002
 """
     )

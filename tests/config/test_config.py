@@ -88,8 +88,9 @@ INVALID_CONFIGS = [
     ("an unknown key", HEADER + SINGLE_NODE + "aplha: 3\n", 'cluster.yml:4: aplha: unknown key; did you mean "alpha"?'),
     (
         "an unknown key without a close match",
-        HEADER + SINGLE_NODE + "detector: {color: red}\n",
-        "cluster.yml:4: detector.color: unknown key; expected one of heartbeat_interval, timeout, timeout_increment",
+        HEADER + SINGLE_NODE + "failure_detector: {color: red}\n",
+        "cluster.yml:4: failure_detector.color: unknown key; expected one of heartbeat_interval, "
+        "timeout, timeout_increment",
     ),
     (
         "an unknown key of a node",
@@ -152,8 +153,8 @@ INVALID_CONFIGS = [
     ),
     (
         "an unknown policy",
-        HEADER + SINGLE_NODE + "detector: {policy: stiky}\n",
-        'cluster.yml:4: detector.policy: "stiky" is not a valid choice; did you mean "sticky"?',
+        HEADER + SINGLE_NODE + "leader_election: stiky\n",
+        'cluster.yml:4: leader_election: "stiky" is not a valid choice; did you mean "sticky"?',
     ),
     ("alpha 0", HEADER + SINGLE_NODE + "alpha: 0\n", f"cluster.yml:4: alpha: 0 is not in 1..{ALPHA_MAX}"),
     (
@@ -166,30 +167,31 @@ INVALID_CONFIGS = [
     ("alpha with a fraction", HEADER + SINGLE_NODE + "alpha: 1.5\n", "cluster.yml:4: alpha: 1.5 is not an integer"),
     (
         "snapshots too often",
-        HEADER + SINGLE_NODE + "snapshot_every: 10\n",
-        "cluster.yml:4: snapshot_every: 10 is not in 100..10000000",
+        HEADER + SINGLE_NODE + "snapshot_interval_slots: 10\n",
+        "cluster.yml:4: snapshot_interval_slots: 10 is not in 100..10000000",
     ),
     (
         "sessions that expire too soon",
-        HEADER + SINGLE_NODE + "session_expiry: 1000\n",
+        HEADER + SINGLE_NODE + "session_ttl_slots: 1000\n",
         "cluster.yml:4: session_ttl_slots: 1000 is too short: a session must outlive its in-flight "
         f"requests; the minimum is {LIMITS.session_window + Settings().alpha} (the session window + alpha)",
     ),
     # durations
     (
         "a duration without a unit",
-        HEADER + SINGLE_NODE + "detector: {delay: 800}\n",
-        'cluster.yml:4: detector.delay: "800" has no unit; write 800ms, 800s or 800m',
+        HEADER + SINGLE_NODE + "failure_detector: {timeout: 800}\n",
+        'cluster.yml:4: failure_detector.timeout: "800" has no unit; use 800ms, 800s or 800m',
     ),
     (
         "a duration in another unit",
-        HEADER + SINGLE_NODE + "detector: {delay: 1 hour}\n",
-        'cluster.yml:4: detector.delay: "1 hour" is not a duration; write a number and a unit, e.g. 250ms, 2s, 1m',
+        HEADER + SINGLE_NODE + "failure_detector: {timeout: 1 hour}\n",
+        'cluster.yml:4: failure_detector.timeout: "1 hour" is not a duration; expected a number and a unit, '
+        "e.g. 250ms, 2s, 1m",
     ),
     (
         "a negative duration",
         HEADER + SINGLE_NODE + "timeouts: {phase1: -1s}\n",
-        'cluster.yml:4: timeouts.phase1: "-1s" is not a duration; write a number and a unit, e.g. 250ms, 2s, 1m',
+        'cluster.yml:4: timeouts.phase1: "-1s" is not a duration; expected a number and a unit, e.g. 250ms, 2s, 1m',
     ),
     (
         "half a millisecond",
@@ -199,7 +201,7 @@ INVALID_CONFIGS = [
     (
         "a week",
         HEADER + SINGLE_NODE + "timeouts: {catch_up: 10080m}\n",
-        'cluster.yml:4: timeouts.catch_up: "10080m" is too long; the most is 60m',
+        'cluster.yml:4: timeouts.catch_up: "10080m" is too long; the maximum is 60m',
     ),
     (
         "a time shorter than a tick",
@@ -260,17 +262,17 @@ INVALID_CONFIGS = [
     (
         "an address without a port",
         config_with_nodes("id: 1, address: localhost, data_dir: a"),
-        'cluster.yml:4: nodes[0].address: "localhost" has no port; write host:port',
+        'cluster.yml:4: nodes[0].address: "localhost" has no port; expected host:port',
     ),
     (
         "an address without a host",
         config_with_nodes("id: 1, address: ':7101', data_dir: a"),
-        'cluster.yml:4: nodes[0].address: ":7101" has no host; write host:port',
+        'cluster.yml:4: nodes[0].address: ":7101" has no host; expected host:port',
     ),
     (
         "a number as an address",
         config_with_nodes("id: 1, address: 7101, data_dir: a"),
-        "cluster.yml:4: nodes[0].address: 7101 is not an address; write host:port",
+        "cluster.yml:4: nodes[0].address: 7101 is not an address; expected host:port",
     ),
     (
         "port 0",
@@ -300,12 +302,13 @@ INVALID_CONFIGS = [
     (
         "an IPv6 address without brackets",
         config_with_nodes("id: 1, address: '::1:7101', data_dir: a"),
-        'cluster.yml:4: nodes[0].address: "::1:7101" has several colons; write host:port, or [address]:port for IPv6',
+        'cluster.yml:4: nodes[0].address: "::1:7101" has several colons; expected host:port, or '
+        "[address]:port for IPv6",
     ),
     (
         "nonsense in brackets",
         config_with_nodes("id: 1, address: '[h]:7101', data_dir: a"),
-        'cluster.yml:4: nodes[0].address: "[h]:7101" is not an IPv6 address in brackets; write [address]:port',
+        'cluster.yml:4: nodes[0].address: "[h]:7101" is not an IPv6 address in brackets; expected [address]:port',
     ),
     (
         "a wildcard as the address to connect to",
@@ -329,7 +332,7 @@ def test_all_errors_are_reported_in_line_order(working_dir: Path) -> None:
     text = """\
 cluster: 12
 alfa: 3
-detector: {delay: 800, timout: 3ms}
+failure_detector: {timeout: 800, timout: 3ms}
 nodes:
  - {id: 1, address: localhost, data_dir: x}
  - {id: 1, address: localhost:7000, data_dir: x}
@@ -341,9 +344,9 @@ nodes:
         "cluster.yml:1: application: required key is missing",
         'cluster.yml:2: alfa: unknown key; did you mean "alpha"?',
         'cluster.yml:3: failure_detector.timout: unknown key; did you mean "timeout"?',
-        'cluster.yml:3: detector.delay: "800" has no unit; write 800ms, 800s or 800m',
+        'cluster.yml:3: failure_detector.timeout: "800" has no unit; use 800ms, 800s or 800m',
         "cluster.yml:4: nodes: 4 nodes tolerate no more failures than 3; use 3 or 5 (2F+1 nodes tolerate F failures)",
-        'cluster.yml:5: nodes[0].address: "localhost" has no port; write host:port',
+        'cluster.yml:5: nodes[0].address: "localhost" has no port; expected host:port',
         "cluster.yml:7: nodes[2].id: ID 1 is already used by nodes[1]",
         'cluster.yml:7: nodes[2].address: "127.0.0.1:7000" is already used by nodes[1].address',
         f"cluster.yml:7: nodes[2].data_dir: {working_dir}/x is already used by nodes[1]",
@@ -367,14 +370,14 @@ def test_explicit_values_reach_settings() -> None:
         + """\
 alpha: 64
 leader_election: monarchical
-detector: {heartbeat: 50ms, delay: 0.5s, delta: 1s}
+failure_detector: {heartbeat_interval: 50ms, timeout: 0.5s, timeout_increment: 1s}
 timeouts: {phase1: 1m, phase2: 30ms, catch_up: 40ms, disk_slow: 1500 ms}
-snapshot_every: 1_000
-session_expiry: 123456
+snapshot_interval_slots: 1_000
+session_ttl_slots: 123456
 """
     )
     assert config.settings == Settings(
-        alpha=64, policy="lab", heartbeat_ms=50, delay_ms=500, delta_ms=1000,
+        alpha=64, policy="monarchical", heartbeat_ms=50, delay_ms=500, delta_ms=1000,
         phase1_ms=60_000, phase2_ms=30, catch_up_ms=40, disk_slow_ms=1500,
     )  # fmt: skip
     assert (config.shared.snapshot_interval_slots, config.shared.session_ttl_slots) == (1000, 123_456)
@@ -387,16 +390,16 @@ session_expiry: 123456
 
 
 @pytest.mark.parametrize(
-    ("extra_yaml", "alpha", "policy"),
+    ("extra_config", "alpha", "policy"),
     [
         pytest.param("", 16_384, "sticky", id="default profile"),
-        pytest.param("profile: lab\n", 1, "lab", id="lab profile"),
-        pytest.param("profile: lab\nalpha: 8\n", 8, "lab", id="lab profile with its own alpha"),
-        pytest.param("profile: lab\ndetector: {policy: sticky}\n", 1, "sticky", id="lab profile with its own policy"),
+        pytest.param("profile: lab\n", 1, "monarchical", id="lab profile"),
+        pytest.param("profile: lab\nalpha: 8\n", 8, "monarchical", id="lab profile with its own alpha"),
+        pytest.param("profile: lab\nleader_election: sticky\n", 1, "sticky", id="lab profile with its own policy"),
     ],
 )
-def test_profile_supplies_defaults(extra_yaml: str, alpha: int, policy: str) -> None:
-    settings = parse(HEADER + SINGLE_NODE + extra_yaml).settings
+def test_profile_supplies_defaults(extra_config: str, alpha: int, policy: str) -> None:
+    settings = parse(HEADER + SINGLE_NODE + extra_config).settings
     assert (settings.alpha, settings.policy) == (alpha, policy)
 
 
@@ -438,7 +441,7 @@ def test_yaml_1_1_booleans_and_octals_are_not_resolved() -> None:
 
 
 def config_text(**changes: str) -> str:
-    lines = {"cluster": "demo", "application": "bank", "alpha": "8", "snapshot_every": "1000", **changes}
+    lines = {"cluster": "demo", "application": "bank", "alpha": "8", "snapshot_interval_slots": "1000", **changes}
     text = "".join(f"{key}: {value}\n" for key, value in lines.items() if key not in ("http", "data_dir", "address"))
     line = f"address: '{changes.get('address', 'h:1')}', data_dir: {changes.get('data_dir', 'd')}"
     return text + "nodes: [{id: 1, " + line + (f", http: '{changes['http']}'" if "http" in changes else "") + "}]\n"
@@ -452,8 +455,8 @@ def config_text(**changes: str) -> str:
         pytest.param({"failure_detector": "{timeout: 900ms}"}, id="failure detector"),
         pytest.param({"leader_election": "monarchical"}, id="policy"),
         pytest.param({"timeouts": "{phase1: 900ms}"}, id="timeout"),
-        pytest.param({"snapshot_every": "2000"}, id="snapshots"),
-        pytest.param({"session_expiry": "20000000"}, id="session expiry"),
+        pytest.param({"snapshot_interval_slots": "2000"}, id="snapshots"),
+        pytest.param({"session_ttl_slots": "20000000"}, id="session expiry"),
         pytest.param({"address": "h:2"}, id="address of a member"),
     ],
 )
@@ -483,7 +486,7 @@ def test_digest_is_32_hex_digits() -> None:
     [
         ({"application": "kv"}, "application"),
         ({"engine": "primary-backup"}, "engine"),
-        ({"session_expiry": "20000000"}, "session_expiry"),
+        ({"session_ttl_slots": "20000000"}, "session_ttl_slots"),
         ({"address": "h:2"}, ""),
         ({"alpha": "9"}, ""),
     ],
@@ -585,7 +588,7 @@ def test_directory_path_is_reported(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("f", range(5))
 def test_generated_config_has_2f_plus_1_nodes(f: int) -> None:
-    config = parse(make_config(f, 7100, "/data", profile="lab", extra_yaml="alpha: 4\n"))
+    config = parse(make_config(f, 7100, "/data", profile="lab", extra_config="alpha: 4\n"))
     assert config.members == tuple(range(1, 2 * f + 2))
     assert config.settings.alpha == 4
     assert str(config.node(1).address) == "127.0.0.1:7101"
@@ -609,13 +612,15 @@ def test_generator_rejects_invalid_arguments(arguments: dict[str, object]) -> No
 
 @pytest.mark.parametrize("engine", ["multipaxos", "epaxos", "primary-backup"])
 def test_effective_config_round_trips(engine: str) -> None:
-    detector = "detector: {delay: 61s, delta: 1250ms}\n"
-    config = parse(make_config(1, engine=engine, directory="it's: #odd", extra_yaml=detector))
+    settings = "failure_detector: {timeout: 61s, timeout_increment: 1250ms}\nbench_metrics_port: 9200\n"
+    config = parse(make_config(1, engine=engine, directory="it's: #odd", extra_config=settings))
     reloaded = parse(config.render_effective(1), "/elsewhere/cluster.yml")
     assert (reloaded.shared, reloaded.nodes, reloaded.profile) == (config.shared, config.nodes, config.profile)
+    assert reloaded.bench_metrics_port == 9200
+    assert ("leader_election:" in config.render_effective()) == (engine == "multipaxos")
     assert config.shared.digest() in config.render_effective()
     rendered = yaml.safe_load(config.render_effective())
-    optional = {"alpha", "leader_election", "multipaxos", "epaxos", "primary_backup", "bench_metrics_port"}
+    optional = {"alpha", "leader_election", "multipaxos", "epaxos", "primary_backup"}
     assert set(rendered) >= set(section_keys(ClusterFile)) - optional
     assert rendered[engine.replace("-", "_")]
 
@@ -623,7 +628,7 @@ def test_effective_config_round_trips(engine: str) -> None:
 def test_key_reference_matches_schema() -> None:
     page = (ROOT / "docs" / "configuration.md").read_text()
     assert page == update_table(page), "run: python -m paxos_twisted.config.reference docs/configuration.md"
-    assert "| `detector.delay` | `800ms` |" in page
+    assert "| `failure_detector.timeout` | `800ms` |" in page
     assert [key_path for key_path, key in iter_keys(ClusterFile) if not key.description] == []
 
 
@@ -653,7 +658,7 @@ def try_parse(text: str) -> Config | None:
         return None
 
 
-VALID_CONFIG = make_config(1, extra_yaml="alpha: 8\ndetector: {delay: 1s}\n")
+VALID_CONFIG = make_config(1, extra_config="alpha: 8\nfailure_detector: {timeout: 1s}\n")
 
 scalars = (
     st.none()
@@ -705,7 +710,7 @@ def test_mutated_config_is_rejected_or_round_trips(data: st.DataObject) -> None:
 
 
 def test_epaxos_accepts_only_its_own_settings() -> None:
-    config = parse(HEADER + "engine: epaxos\nepaxos: {thrifty: false, recover: 2s}\n" + SINGLE_NODE)
+    config = parse(HEADER + "engine: epaxos\nepaxos: {thrifty: false, recovery_timeout: 2s}\n" + SINGLE_NODE)
     assert (config.settings.thrifty, config.settings.recovery_timeout_ms, config.settings.policy) == (
         False,
         2000,
@@ -714,10 +719,10 @@ def test_epaxos_accepts_only_its_own_settings() -> None:
     assert parse(config.render_effective()).shared == config.shared
     for lines, key in (
         ("engine: epaxos\nalpha: 3\n", "alpha"),
-        ("engine: epaxos\ndetector: {policy: sticky}\n", "detector.policy"),
+        ("engine: epaxos\nleader_election: sticky\n", "leader_election"),
         ("engine: epaxos\nprofile: lab\n", "profile"),
-        ("engine: epaxos\nepaxos: {recover: 100ms}\n", "epaxos.recover"),
-        ("engine: epaxos\nepaxos: {hold: 1ms}\n", "epaxos.hold"),
+        ("engine: epaxos\nepaxos: {recovery_timeout: 100ms}\n", "epaxos.recovery_timeout"),
+        ("engine: epaxos\nepaxos: {execution_stall_timeout: 1ms}\n", "epaxos.execution_stall_timeout"),
         ("engine: epaxos\nepaxos: {thrifty: maybe}\n", "epaxos.thrifty"),
         ("epaxos: {thrifty: false}\n", "epaxos"),
         ("engine: epaxos\nmultipaxos: {thrifty: false}\n", "multipaxos"),

@@ -202,7 +202,7 @@ def _normalize(payload: bytes) -> Any:
     """Decode a payload, clearing the timing-dependent fields of a join handshake."""
     with suppress(msgspec.DecodeError):
         handshake = decode(payload, type=JoinHandshake)
-        handshake = msgspec.structs.replace(handshake, number=0, progress=0, wants_reply=False)
+        handshake = msgspec.structs.replace(handshake, seq=0, last_record_no=0, wants_reply=False)
         return decode(encode(handshake))
     return decode(payload)
 

@@ -81,7 +81,7 @@ def known_series() -> dict[str, dict[str, tuple[str, ...] | None]]:
         "scrape_duration_seconds": target_labels,
         "node_time_seconds": target_labels,  # From node-exporter.
         "paxos_backup_timestamp_seconds": target_labels,  # From ansible/roles/backup.
-        "paxos_backup_tried_timestamp_seconds": target_labels,
+        "paxos_backup_verified_timestamp_seconds": target_labels,
         "ALERTS": {**target_labels, "alertname": None, "severity": None, "alertstate": ("pending", "firing")},
         "ALERTS_FOR_STATE": {**target_labels, "alertname": None, "severity": None},
     }

@@ -44,10 +44,10 @@ class SyntheticCluster:
         self.set("paxos_leader_changes_total", 1, node=node, cause="round")
         self.set("paxos_decided_slot", lambda second: SLOTS_PER_S * second, node=node)
         self.set("paxos_applied_slot", lambda second: SLOTS_PER_S * second, node=node)
-        self.set("paxos_proposals_open", 10 if node == 1 else 0, node=node)
+        self.set("paxos_proposals_pending", 10 if node == 1 else 0, node=node)
         self.set("paxos_state_hash_mismatches_total", 0, node=node)
         self.set("paxos_disk_free_bytes", 80e9, node=node)
-        self.set("paxos_certificate_end_timestamp_seconds", 3e7, node=node)
+        self.set("paxos_certificate_expiry_timestamp_seconds", 3e7, node=node)
         for peer in self.nodes:
             if peer != node:
                 self.set("paxos_peer_up", 1, node=node, peer=peer)
@@ -95,7 +95,7 @@ class SyntheticCluster:
                 self.set("paxos_round", 1000 * (1 + start) + leader, start, node=node)
             self.set("paxos_is_leader", int(node == leader), start, node=node)
             self.set("paxos_known_leader_id", leader or -1, start, node=node)
-            self.set("paxos_proposals_open", 10 if node == leader else 0, start, node=node)
+            self.set("paxos_proposals_pending", 10 if node == leader else 0, start, node=node)
 
     def remove_target(self, node: int) -> None:
         """Remove all of a node's series, as if it were not a scrape target."""

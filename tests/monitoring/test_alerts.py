@@ -80,7 +80,7 @@ def stalled(cluster: SyntheticCluster) -> None:
 
 def idle(cluster: SyntheticCluster) -> None:
     stalled(cluster)
-    cluster.set("paxos_proposals_open", 0, 58, node=1)
+    cluster.set("paxos_proposals_pending", 0, 58, node=1)
 
 
 def slow(histogram: str, fraction: float) -> Callable[[SyntheticCluster], None]:
@@ -114,7 +114,7 @@ def disk(free: float) -> Callable[[SyntheticCluster], None]:
 
 def certificate(expiry: float) -> Callable[[SyntheticCluster], None]:
     """Set node 2's certificate expiry. Test time starts at the Unix epoch."""
-    return lambda cluster: cluster.set("paxos_certificate_end_timestamp_seconds", expiry, 0, node=2)
+    return lambda cluster: cluster.set("paxos_certificate_expiry_timestamp_seconds", expiry, 0, node=2)
 
 
 def skew(seconds: float) -> Callable[[SyntheticCluster], None]:
@@ -254,7 +254,7 @@ FIRING_CASES: Sequence[tuple[str, Callable[[SyntheticCluster], None], int, list[
         "no backup was restored for eight days",
         backup(VERIFICATION_AGE_S, "verified_"),
         60,
-        [firing("PaxosBackupUntried", "No backup of cluster lab has been verified for 8d 0h 1m 0s", cluster="lab")],
+        [firing("PaxosBackupUnverified", "No backup of cluster lab has been verified for 8d 0h 1m 0s", cluster="lab")],
     ),
     (
         "live node missing from targets",
@@ -309,7 +309,7 @@ NON_FIRING_CASES: Sequence[tuple[str, tuple[str, ...], Callable[[SyntheticCluste
     ("TLS disabled", ("PaxosCertificateExpiring",), certificate(0), (40, 170)),
     ("clocks a tenth of a second apart", ("PaxosClockSkew",), skew(0.1), (100, 170)),
     ("day-old backup", ("PaxosBackupOld",), backup(BACKUP_AGE_S // 2), (20, 170)),
-    ("a backup was restored a week ago", ("PaxosBackupUntried",), backup(7 * 86400, "verified_"), (20, 170)),
+    ("a backup was restored a week ago", ("PaxosBackupUnverified",), backup(7 * 86400, "verified_"), (20, 170)),
     ("monitored node is down", ("PaxosMetricsMissing",), node_down, (70, 89)),
 ]
 

@@ -40,7 +40,7 @@ TIMEOUT_S = 30.0
 MAY_FIRE = {
     "PaxosClientLatencyHigh": "the test host may be busy",
     "PaxosFsyncSlow": "the test host's disk may be busy",
-    "the test host's CPUs may be busy": "and its processors",
+    "PaxosReactorBlocked": "the test host's CPUs may be busy",
 }
 """Alerts whose conditions may hold even though the cluster is healthy."""
 
@@ -50,7 +50,7 @@ class CrashRun(NamedTuple):
 
     prometheus: PrometheusClient
     start: float
-    end_position: float
+    end: float
     killed: int
     leader: int
     """The leader after the crash."""
@@ -102,7 +102,7 @@ EXPRESSIONS = [*dashboard_expressions(), *rule_expressions("record")]
 
 @pytest.mark.parametrize("expression", EXPRESSIONS, ids=[entry.location for entry in EXPRESSIONS])
 def test_expression_returns_data(crash: CrashRun, expression: Expression) -> None:
-    sample_count = crash.prometheus.count_samples(interpolate(expression.expr), crash.start, crash.end_position)
+    sample_count = crash.prometheus.count_samples(interpolate(expression.expr), crash.start, crash.end)
     assert sample_count or expression.empty_when, f"no data: {interpolate(expression.expr)}"
 
 
@@ -148,11 +148,11 @@ def test_nodes_are_scraped_with_node_labels(crash: CrashRun) -> None:
 
 def test_failover_is_visible_in_metrics(crash: CrashRun) -> None:
     api = crash.prometheus
-    assert api.count_samples(f'{NODE_UP}{{node="{crash.killed}"}} == 0', crash.start, crash.end_position)
+    assert api.count_samples(f'{NODE_UP}{{node="{crash.killed}"}} == 0', crash.start, crash.end)
     api.wait(f"{LEADER} == {crash.leader} and on () count({LEADER}) == 1", TIMEOUT_S)
     start_series = f'paxos_failover_phase_start_timestamp_seconds{{phase="phase1", node="{crash.leader}"}}'
     ((_, started_at),) = api.query(f"last_over_time({start_series}[1h])")
-    assert crash.start < started_at < crash.end_position
+    assert crash.start < started_at < crash.end
 
 
 @pytest.mark.parametrize("path", DASHBOARD_FILES, ids=lambda path: path.stem)

@@ -109,17 +109,19 @@ def test_valid_inventory_passes() -> None:
             {"monitor": make_host("10.0.0.9", cluster_application="shop")}, "'shop'; it must be ", id="no application"
         ),
         pytest.param(
-            {"monitor": make_host("10.0.0.9", cluster_snapshot_every="often")},
-            "cluster_snapshot_every is 'often'; it must be an integer",
+            {"monitor": make_host("10.0.0.9", cluster_snapshot_interval_slots="often")},
+            "cluster_snapshot_interval_slots is 'often'; it must be an integer",
             id="string instead of integer",
         ),
         pytest.param(
-            {"monitor": make_host("10.0.0.9", cluster_detector="fast")},
-            "cluster_detector is 'fast'; it must be a mapping",
+            {"monitor": make_host("10.0.0.9", cluster_failure_detector="fast")},
+            "cluster_failure_detector is 'fast'; it must be a mapping",
             id="string instead of mapping",
         ),
         pytest.param(
-            {"monitor": make_host("10.0.0.9", cluster_load="ture")}, "it must be true or false", id="invalid boolean"
+            {"monitor": make_host("10.0.0.9", cluster_test_load_enabled="ture")},
+            "it must be true or false",
+            id="invalid boolean",
         ),
     ],
 )
@@ -208,8 +210,8 @@ cluster: lab
 engine: multipaxos
 application: bank
 profile: default
-snapshot_every: 100000
-session_expiry: 10000000
+snapshot_interval_slots: 100000
+session_ttl_slots: 10000000
 nodes:
   - {id: 1, address: "10.0.0.1:7101", http: "10.0.0.1:7201", data_dir: /a}
   - {id: 2, address: "10.0.0.2:7101", http: "10.0.0.2:7201", data_dir: /a}
@@ -278,7 +280,7 @@ def test_empty_node_in_existing_cluster_requires_reconfiguration() -> None:
     ("old", "new"),
     [
         pytest.param("cluster: lab", "cluster: other", id="another cluster"),
-        pytest.param("session_expiry: 10000000", "session_expiry: 20000000", id="another expiry"),
+        pytest.param("session_ttl_slots: 10000000", "session_ttl_slots: 20000000", id="another expiry"),
         pytest.param("engine: multipaxos", "engine: other", id="another engine"),
         pytest.param("application: bank", "application: other", id="another application"),
     ],

@@ -57,7 +57,7 @@ def test_power_cut_requires_passwordless_sudo(tmp_path: Path, sudo_status: int) 
         (tmp_path / name).write_text(f"#!/bin/sh\n{body}\n")
         (tmp_path / name).chmod(0o755)
     result = subprocess.run(
-        [ansible, "-i", "inventories/virtual", "node1", "-m", "debug", "-a", "var=crash_test_power_cut"],
+        [ansible, "-i", "inventories/virtual", "node1", "-m", "debug", "-a", "var=crash_test_power_off_command"],
         cwd=ANSIBLE,
         env=os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}"},
         stdin=subprocess.DEVNULL,

@@ -133,7 +133,7 @@ def test_role_variables_match_config_schema() -> None:
 )
 def test_deployment_probe_succeeds_on_empty_state(app_cli: AppCli) -> None:
     """A rejected probe exits with status 1, which would fail the deployment."""
-    probes = read_yaml(ANSIBLE / "roles/bankclient/vars/main.yml")["bankclient_questions"]
+    probes = read_yaml(ANSIBLE / "roles/bankclient/vars/main.yml")["bankclient_probe_commands"]
     assert probes.keys() == set(BUILTIN_APPS)
     op = CommandBuilder.from_tokens(app_cli, probes[app_cli.application]).build_op()
     assert app_cli.succeeded(op, APPLICATIONS[app_cli.application].state_machine().apply(op, 1))

@@ -26,7 +26,7 @@ def test_roles_find_their_files_from_an_external_playbook(tmp_path: Path) -> Non
             "cluster_machine": {"facts": host_facts},
         },
         "roles": ["backup", "paxosnode"],
-        "tasks": [{"debug": {"var": name}} for name in ("cluster_certs", "cluster_source")],
+        "tasks": [{"debug": {"var": name}} for name in ("cluster_cert_dir", "cluster_source")],
         "handlers": [{"name": "Reload systemd", "debug": {}}],  # The test host may not run systemd.
     }
     (tmp_path / "hosts.yml").write_text(yaml.safe_dump({"paxosnodes": {"hosts": {"node1": node}}}))
@@ -37,5 +37,5 @@ def test_roles_find_their_files_from_an_external_playbook(tmp_path: Path) -> Non
     assert '+  - {id: 1, address: "10.0.0.1:7101"' in output
     assert "+ExecStart=/opt/paxos-twisted/0123456789ab/bin/paxosnode" in output
     assert "Write the node's certificate, configuration and systemd unit" in output
-    assert f"cluster_certs: {ANSIBLE}/.secrets/{tmp_path.name}-lab\n" in output
+    assert f"cluster_cert_dir: {ANSIBLE}/.secrets/{tmp_path.name}-lab\n" in output
     assert f"cluster_source: {ANSIBLE.parent}\n" in output

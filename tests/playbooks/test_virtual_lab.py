@@ -138,7 +138,7 @@ def versions(run: Run, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ver
         path.parent.mkdir(parents=True, exist_ok=True)
         (shutil.copytree if (ANSIBLE.parent / name).is_dir() else shutil.copy2)(ANSIBLE.parent / name, path)
     with (directory / "next/paxos_twisted/__init__.py").open("a") as file:
-        file.write("\nfrom paxos_twisted_lab.next_version import pretend\npretend()\n")
+        file.write("\nfrom paxos_twisted_lab.next_version import emulate_future_version\nemulate_future_version()\n")
     # Disable request deduplication, so that retried commands are applied twice and failover_test.yml must fail.
     with (directory / "broken/paxos_twisted/server/options.py").open("a") as file:
         file.write("\nfrom paxos_twisted_lab.simulator.mutants import MUTANTS\n")
@@ -234,7 +234,7 @@ def run_roles(run: Run, directory: Path, roles: str, *options: str, entry: str =
     """Run the space-separated `roles` on the monitoring host, from a playbook outside the repository."""
     tasks = [{"include_role": {"name": role, "tasks_from": entry}} for role in roles.split()]
     (directory / "roles.yml").write_text(json.dumps([{"hosts": "monitoring", "become": True, "tasks": tasks}]))
-    paths = json.dumps({"cluster_certs": str(SECRETS), "cluster_source": str(ANSIBLE.parent)})
+    paths = json.dumps({"cluster_cert_dir": str(SECRETS), "cluster_source": str(ANSIBLE.parent)})
     return run(*playbook(str(directory / "roles"), "-e", paths, *options), code=code)
 
 
@@ -355,12 +355,10 @@ def test_eavesdropper_with_config_gains_no_access(run: Run, tmp_path: Path) -> N
         sniffer.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, 1 << 26)
         sniffer.bind((Lab.from_subnet(SUBNET).machine("node1").veth, 0))
         sniffer.settimeout(60)
-        run_on_node("paxosctl users add evelyn")
-        token = run_on_node("paxosctl users token evelyn").strip()
+        run_on_node("paxosctl user add evelyn")
+        token = run_on_node("paxosctl user token evelyn").strip()
         run_on_node(f"bankclient deposit {account} 100")
-        assert "it needs the right 'account 1'" in run_on_node(
-            f"PAXOS_TOKEN={token} bankclient withdraw 1 1 2>&1 || true"
-        )
+        assert "requires 'account 1'" in run_on_node(f"PAXOS_TOKEN={token} bankclient withdraw 1 1 2>&1 || true")
         urllib.request.urlopen("http://10.79.79.1:7201/livez", timeout=30).close()
         # This plaintext request marks the end of the capture.
         while b"GET /livez" not in (packet := sniffer.recv(1 << 17)):
@@ -397,7 +395,9 @@ def test_node_starts_after_late_disk_mount(run: Run) -> None:
     remount = f"mount --bind /mnt/disk {path} && umount /mnt/disk"
     refused = "until systemctl show --property=ExecMainStatus paxosnode | grep -q =2; do sleep 0.2; done"
     served = "until systemctl is-active --quiet paxosnode; do sleep 0.2; done"
-    script = f"systemctl stop paxosnode && {unmount} && systemctl start --no-block paxosnode && {refused} && {remount} && {served}"
+    script = " && ".join(
+        ["systemctl stop paxosnode", unmount, "systemctl start --no-block paxosnode", refused, remount, served]
+    )
     run("./paxoslab", "ssh", "node2", f"sudo timeout 120 sh -c '{script}'")
 
 
@@ -465,7 +465,7 @@ def background_deposits(run: Run) -> Iterator[None]:
 
     def deposit_until_stopped() -> None:
         nodes = ",".join(f"10.79.79.{number}:7101" for number in (1, 2, 3))
-        with connect(None, "bank", nodes=nodes, cluster="virtual", identity=str(SECRETS / "operator.crt")) as bank:
+        with connect(None, "bank", endpoints=nodes, cluster="virtual", identity=str(SECRETS / "operator.crt")) as bank:
             balance = bank.balance(8008)
             while not stop.wait(0.1):
                 balance += 1
@@ -513,12 +513,12 @@ def test_backups_are_created_verified_and_pruned(run: Run) -> None:
     directory = "/var/backups/paxos-twisted"
     run("./paxoslab", "ssh", "monitor", f"sudo install -D /dev/null {directory}/2001-01-01T000000Z.backup")
     # The playbook also runs restore.yml.
-    output = " ".join(run(*playbook("backup", "-e", "backup_keep=1")).split())
+    output = " ".join(run(*playbook("backup", "-e", "backup_retention_count=1")).split())
     assert "is valid: cluster virtual" in output
     assert "the second cluster has the same state" in output
     assert output.count("none failed") == 2
     command = f"sudo ls {directory}; cat /var/lib/prometheus/node-exporter/*.prom"
-    pattern = r"\S+\.backup\s+paxos_backup_timestamp_seconds \d+\s+paxos_backup_tried_timestamp_seconds \d+"
+    pattern = r"\S+\.backup\s+paxos_backup_timestamp_seconds \d+\s+paxos_backup_verified_timestamp_seconds \d+"
     assert re.fullmatch(pattern, run("./paxoslab", "ssh", "monitor", command).strip())
 
 
@@ -533,7 +533,7 @@ def test_upgrade_and_rollback_under_load(run: Run, versions: Versions) -> None:
     """The playbook checks the client history and the number of leader changes."""
     status = "sudo paxosctl --config /etc/paxosnode/cluster.yml --output json status"
     # Finalizing is a no-op for this version, which tests the shortest possible load.
-    finalize = ("-e", "upgrade_for_good=yes")
+    finalize = ("-e", "upgrade_finalize=yes")
     for args, loads, count in ((versions["next"].result(), 1, 3), (finalize, 2, 0)):
         output = run(*playbook("upgrade", *args))
         assert output.count("none failed") == loads
@@ -570,12 +570,12 @@ def test_failover_scenarios_pass(run: Run, tmp_path: Path) -> None:
         "three-clients",
         "lossy-clients",
         "leader-killed-lab",
-        "leader-cut-off",
-        "power-cut",
+        "leader-partitioned",
+        "power-loss",
     ]
     scenarios = f"crash_test_scenarios={','.join(scenario_names)}"
     started = time.time() + 5  # Exclude samples from the previous test's load.
-    output = run(*playbook("failover_test", "-e", scenarios, "-e", f"crash_test_folder={tmp_path}"))
+    output = run(*playbook("failover_test", "-e", scenarios, "-e", f"crash_test_report_dir={tmp_path}"))
     assert "violation" not in output
     report = json.loads((tmp_path / "report.json").read_text())
     verdicts = {scenario["name"]: scenario["verdict"] for scenario in report["scenarios"]}
@@ -598,7 +598,7 @@ def test_soak_experiment_runs_on_hosts(run: Run, tmp_path: Path) -> None:
     args = ("soak", "--rounds", "2", "--fault", "kill-leader", "--fault", "partition-leader-inbound")
     output = run("paxoscluster", *args, "--inventory", "inventories/virtual", "--output", "json", f"--dir={tmp_path}")
     assert_archive_has_no_secrets(tmp_path)
-    assert json.loads(output)["facts"]["nodes"] == "3, each on a machine of its own"
+    assert json.loads(output)["environment"]["nodes"] == "3, each on its own host"
 
 
 def test_clients_on_different_hosts_share_state(run: Run) -> None:
@@ -620,7 +620,7 @@ def test_new_cluster_is_restored_from_backup(run: Run, versions: Versions, tmp_p
     before = json.loads(run("./paxoslab", "ssh", "monitor", f"{paxosctl} backup /tmp/last.backup"))
     backup = tmp_path / "last.backup"
     backup.write_bytes(base64.b64decode(run("./paxoslab", "ssh", "monitor", "sudo base64 /tmp/last.backup")))
-    deploy = playbook("deploy", "--tags", "nodes", "-e", f"paxosnode_backup={backup}")
+    deploy = playbook("deploy", "--tags", "nodes", "-e", f"paxosnode_restore_from={backup}")
     assert "A backup can only be restored into a new cluster" in " ".join(run(*deploy, code=2).split())
     for name in ("node1", "node2", "node3"):
         run("./paxoslab", "ssh", name, "sudo systemctl stop paxosnode && sudo rm -r /var/lib/paxosnode/data")
@@ -631,9 +631,9 @@ def test_new_cluster_is_restored_from_backup(run: Run, versions: Versions, tmp_p
 
 def test_failover_test_detects_injected_bug(run: Run, tmp_path: Path) -> None:
     """With deduplication disabled, retries after lost replies are applied twice."""
-    args = ("-e", "crash_test_scenarios=lossy-clients", "-e", f"crash_test_folder={tmp_path / 'run'}")
+    args = ("-e", "crash_test_scenarios=lossy-clients", "-e", f"crash_test_report_dir={tmp_path / 'run'}")
     output = run(*playbook("failover_test", *args), code=2)
-    assert "✗ each request took effect once" in output
+    assert "✗ each request was applied exactly once" in output
     assert "A check failed" in output
 
 

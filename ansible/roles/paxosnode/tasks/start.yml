@@ -51,9 +51,9 @@
 
     - name: Apply the membership change
       ansible.builtin.command:
-        argv: ["{{ cluster_home }}/bin/paxosctl", --config, "{{ cluster_node_config }}", member, apply, --wait, "{{ paxosnode_ready_timeout }}s"]
+        argv: ["{{ cluster_home }}/bin/paxosctl", -c, "{{ cluster_node_config }}", --output=json, member, apply, --wait, "{{ paxosnode_ready_timeout }}s"]
       register: paxosnode_members
-      changed_when: "'nothing to do' not in paxosnode_members.stderr"
+      changed_when: paxosnode_members.rc != 0 or (paxosnode_members.stdout | from_json).changed
       run_once: true
 
 - name: Wait for the node to become ready
