@@ -27,7 +27,7 @@ INSTALL_LOCKED := $(PIP) install --quiet --no-deps --require-hashes
 # Many containers set this variable, which makes every process recompile its modules.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help setup lock hooks demo test test-all test-extended test-integration test-lab test-docs lint sim mutants golden soak bench bench-standalone bench-engines fuzz screenshots gallery wheel clean
+.PHONY: help setup lock hooks demo test test-all test-extended test-integration test-lab test-docs lint sim mutants golden soak bench bench-standalone bench-engines fuzz docs screenshots gallery wheel clean
 
 help: ## list these commands
 	@echo "Start with make demo. Available targets:"
@@ -93,7 +93,7 @@ test: lint ## run before every commit: lint, types, unit tests, the simulator an
 
 # The virtual lab and the containers spend much of their time waiting, so other tests run beside them.
 SUBMAKE_FLAGS := --no-print-directory --keep-going
-test-all: $(DEV) $(VENV)/.ansible $(VENV)/.lab ## make test and all other tiers (needs root and the tools that .ci/run installs)
+test-all: $(DEV) $(VENV)/.docs $(VENV)/.ansible $(VENV)/.lab ## make test and all other tiers (needs root and the tools that .ci/run installs)
 	@status=0; \
 	  $(MAKE) $(SUBMAKE_FLAGS) --jobs 2 --output-sync test-lab test-beside-lab || status=1; \
 	  $(MAKE) $(SUBMAKE_FLAGS) --jobs 2 --output-sync test-integration test-containers || status=1; \
@@ -101,7 +101,7 @@ test-all: $(DEV) $(VENV)/.ansible $(VENV)/.lab ## make test and all other tiers 
 
 .PHONY: test-beside-lab
 test-beside-lab:
-	@status=0; for target in test test-extended test-conda; do $(MAKE) $(SUBMAKE_FLAGS) $$target || status=1; done; exit $$status
+	@status=0; for target in test docs test-extended test-conda; do $(MAKE) $(SUBMAKE_FLAGS) $$target || status=1; done; exit $$status
 
 test-extended: $(DEV) $(VENV)/.ansible $(VENV)/.lab ## all mutants, long searches, alert rules and playbook checks
 	@nice $(PYTEST) --tier=extended -n $(CPUS) --dist worksteal --durations 5
@@ -169,8 +169,16 @@ fuzz: $(DEV) ## fuzz a node's input parsers (make fuzz INPUTS=100000000)
 screenshots: $(DEV) $(VENV)/.docs ## regenerate the documentation's screenshots
 	@$(BIN)/python docs/screenshots.py
 
-gallery: $(READY) ## make docs/gallery.html anew: for each safety rule a film of what happens without it (3 minutes)
-	@$(BIN)/paxossim gallery docs/gallery.html --jobs $(CPUS)
+SPHINX := $(BIN)/sphinx-build --quiet --fresh-env --write-all --fail-on-warning --doctree-dir build/doctrees docs build/docs
+docs: $(VENV)/.docs ## build the documentation site in build/docs (warnings are errors)
+	@$(SPHINX)
+	@echo "Open build/docs/index.html in a browser."
+
+gallery: $(DEV) $(VENV)/.docs ## build the documentation site with the counterexample gallery (several minutes)
+	@mkdir -p build/docs
+	@$(BIN)/paxossim gallery build/docs/gallery.html --jobs $(CPUS)
+	@$(SPHINX)
+	@GALLERY_FILE=build/docs/gallery.html $(PYTEST) tests/lab/webui/test_player.py -k gallery
 
 wheel: $(READY) ## build dist/*.whl
 	@$(PIP) wheel --quiet --no-deps --no-build-isolation --wheel-dir dist .

@@ -18,7 +18,7 @@
     - tests/playbooks/test_virtual_lab.py::test_deploy_succeeds_and_is_idempotent
     - tests/playbooks/test_virtual_lab.py::test_preflight_reports_all_host_problems
   documents:
-    - docs/operations.md#with-playbooks
+    - docs/operations.md#deploy-with-ansible
 - id: US-02
   kind: M
   says: "`ansible-playbook failover_test.yml`: kills the leader under load, waits, verifies, writes a report, exits non-zero on any violated property"
@@ -28,7 +28,7 @@
   lab:
     - tests/playbooks/test_virtual_lab.py::test_failover_scenarios_pass
   documents:
-    - docs/fault-injection.md#on-machines
+    - docs/fault-injection.md#on-deployed-hosts
 - id: US-03
   kind: M
   says: "`twistd paxosnode`: the node starts from the twistd plugin; `twistd --help` lists it; options validated before the reactor runs"
@@ -353,7 +353,7 @@
   tests:
     - tests/consensus/multipaxos/test_roles.py::test_l5_13_to_16_and_52_standalone_roles_decide_values
   documents:
-    - docs/teaching.md#what-is-different
+    - docs/teaching.md#differences-from-the-assignments
 - id: L5-53
   kind: M
   says: "The learner wraps value and slot id into a decided-value record"
@@ -365,7 +365,7 @@
   tests:
     - tests/consensus/multipaxos/test_roles.py
   documents:
-    - docs/teaching.md#what-is-different
+    - docs/teaching.md#differences-from-the-assignments
 - id: L5-55
   kind: M
   says: "(course) prepare with a lower round than already seen in a prepare *or accept* is ignored"
@@ -425,7 +425,7 @@
   kind: M
   says: "Failure and leader detectors are reused unchanged"
   documents:
-    - docs/teaching.md#what-is-different
+    - docs/teaching.md#differences-from-the-assignments
 - id: L5-66
   kind: M
   says: "(course) failure detector: eventually perfect, increasing timeout, heartbeat request/reply, suspect/restore callbacks; a node is not special to itself"
@@ -433,7 +433,7 @@
     - tests/consensus/multipaxos/test_roles.py::test_l5_66_false_suspicion_increases_timeout
     - tests/consensus/multipaxos/test_roles.py::test_l5_66_crash_is_suspected_immediately_without_increasing_timeout
   documents:
-    - docs/teaching.md#what-is-different
+    - docs/teaching.md#differences-from-the-assignments
 - id: L5-67
   kind: M
   says: "(course) leader detector: monarchical, highest id wins, negative ids ignored, −1 when all suspected, subscribers get trust events (but see TR-05)"
@@ -1465,7 +1465,7 @@
   says: "Architecture diagram and correctness argument"
   documents:
     - docs/architecture.md
-    - docs/applications.md#is-it-linearizable
+    - docs/applications.md#linearizability
 
 # Auction B text: primary and standbys
 
@@ -1604,7 +1604,7 @@
   kind: C
   says: "Acquiring the port is treated as acquiring a lock with a timeout; over the internet a load balancer would be needed"
   documents:
-    - docs/operations.md#how-clients-find-the-leader
+    - docs/operations.md#leader-discovery
 - id: AV-26
   kind: N
   says: "Crash faults only, no Byzantine tolerance"
@@ -1614,22 +1614,22 @@
   kind: C
   says: "One living server completes the auction (stronger than a majority; only true without partitions, TR-10)"
   documents:
-    - docs/teaching.md#what-is-different
+    - docs/teaching.md#differences-from-the-assignments
 - id: AV-28
   kind: M
   says: "Log of a run explained (\"explain…\" is left empty in the text)"
   documents:
-    - docs/applications.md#a-run-explained
+    - docs/applications.md#example-failover
 - id: AV-29
   kind: M
   says: "State precisely whether it is linearizable or sequentially consistent, with the definition (left empty in the text)"
   documents:
-    - docs/applications.md#is-it-linearizable
+    - docs/applications.md#linearizability
 - id: AV-30
   kind: M
   says: "Argue correctness without and with failures (left empty in the text)"
   documents:
-    - docs/applications.md#is-it-linearizable
+    - docs/applications.md#linearizability
 
 # Traps and contradictions: decisions needed before coding
 
@@ -1640,7 +1640,7 @@
     - tests/consensus/multipaxos/test_roles.py::test_l5_50_and_51_prepare_starts_after_adu
     - tests/consensus/multipaxos/test_roles.py::test_l5_28_to_36_phase1_binds_values
   documents:
-    - docs/teaching.md#what-is-different
+    - docs/teaching.md#differences-from-the-assignments
 - id: TR-02
   kind: M
   says: "Lab 5: \"lower than adu\" versus figure 9 where slot = adu is dropped → drop ≤ adu"
@@ -1648,7 +1648,7 @@
     - tests/consensus/multipaxos/test_roles.py::test_l5_50_and_51_prepare_starts_after_adu
     - tests/consensus/multipaxos/test_roles.py::test_l5_28_to_36_phase1_binds_values
   documents:
-    - docs/teaching.md#what-is-different
+    - docs/teaching.md#differences-from-the-assignments
 - id: TR-03
   kind: M
   says: "Lab 5: Response is said to carry AccountNum, the struct has it inside the transaction result; \"ClientReq\" is a typo for ClientSeq → one schema, account inside the result"
@@ -1669,7 +1669,7 @@
   says: "Lab 5 + course: the monarchical detector hands leadership back as soon as a higher id recovers: a rejoin causes a second leader change, a flapping high id causes endless ones (compare LS-12) → keep the lab detector as the default \"lab\" policy, offer \"sticky\" policy as production default; failover test asserts the number of leader changes for each"
   tests:
     - tests/lab/simulator/test_swarm.py::test_scenario_matches_golden_run[52 rolling-restart*
-    - tests/lab/simulator/test_swarm.py::test_scenario_matches_golden_run[9 returning-loner*
+    - tests/lab/simulator/test_swarm.py::test_scenario_matches_golden_run[9 isolated-node-rejoins*
     - tests/integration/test_course_scenarios.py
   documents:
     - docs/decisions.md
@@ -1689,7 +1689,7 @@
     - tests/integration/test_virtual_ip.py
     - tests/test_doc_examples.py::test_page_examples_run_successfully[docs/teaching*
   documents:
-    - docs/operations.md#how-clients-find-the-leader
+    - docs/operations.md#leader-discovery
 - id: TR-08
   kind: M
   says: "Auction A: waiting for **all** replicas makes one dead or slow replica stop every bid until it is removed; removal by a wrong suspicion can lose safety → commit on a majority through the consensus log; keep \"ack-all\" as a documented mode with its failure shown in the simulator"
@@ -1719,7 +1719,7 @@
     - tests/apps/test_auction.py::test_auction_stays_closed_under_leader_with_slower_clock
     - tests/replica/test_proposer_time.py
   documents:
-    - docs/applications.md#time
+    - docs/applications.md#deadlines
 - id: TR-12
   kind: M
   says: "EPaxos vs Chat vs Lab 5: the texts exclude recovery, the user's crash tests need it → treat recovery as mandatory everywhere"
