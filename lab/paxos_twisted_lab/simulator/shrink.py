@@ -64,9 +64,7 @@ STRESS_OVERRIDES: Final = {
         make_reduced_limits(log_retention_slots=0, chunk_bytes=100, truncate_rows=4),
         cluster={"snapshot_interval_slots": 3},
     ),
-    "sessions": StressOverrides(
-        make_reduced_limits(sessions_per_shard=1, shards=1), cluster={"session_ttl_slots": 3}
-    ),
+    "sessions": StressOverrides(make_reduced_limits(sessions_per_shard=1, shards=1), cluster={"session_ttl_slots": 3}),
     "batches": StressOverrides(profile={"batch_share": 0.8, "batch_size_max": 3}),
 }
 """The adjustments by stress profile."""

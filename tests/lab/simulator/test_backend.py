@@ -35,7 +35,7 @@ def run_simulated(
 
 def test_demo_passes(tmp_path: Path) -> None:
     report = run_simulated(tmp_path, partial(demo, clients=3, requests=200, kill_at=300))
-    assert report.counts["answered"] >= 600
+    assert report.counts["completed"] >= 600
     assert report.leader_changes == 1
 
 
