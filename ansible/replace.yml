@@ -49,7 +49,7 @@
     # After `paxosctl force-new-cluster`, the cluster has fewer members than the inventory lists.
     - name: Query the cluster membership
       ansible.builtin.command:
-        argv: [/usr/local/bin/paxosctl, --config, "{{ cluster_node_config }}", --output, json, members]
+        argv: [/usr/local/bin/paxosctl, --config, "{{ cluster_node_config }}", --output, json, member, list]
       register: replace_members
       changed_when: false
       check_mode: false

@@ -78,7 +78,7 @@
           - --since=@{{ rolling_begun.stdout }}
           - --output=cat
           - --quiet
-          - --grep=this node leads in round
+          - --grep=became leader in round
       register: rolling_led
       changed_when: false
       failed_when: rolling_led.rc not in [0, 1] or rolling_led.stderr | length > 0

@@ -35,7 +35,7 @@
         name: paxosnode.service
         enabled: false
         state: stopped
-      when: cluster_machine.facts.unit.exists and cluster_machine.facts | cluster_of == cluster_name | default('lab') | string
+      when: cluster_machine.facts.unit.exists and cluster_machine.facts | configured_cluster_name == cluster_name | default('lab') | string
 
 - name: Stop the test load and verify the cluster
   hosts: clients

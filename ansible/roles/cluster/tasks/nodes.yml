@@ -31,7 +31,7 @@
     cluster_problems: >-
       {{ cluster_config_content | change_problems(cluster_configs, deploy_stop_all | default(false) | bool, cluster_new_ids)
          + (cluster_found | start_problems(paxosnode_init_hosts | default([]), cluster_ids, replace_node | default('')))
-         + ([] if paxosnode_restore_from | default('') | length > 0 else cluster_machines | founding_problems(groups['paxosnodes'], cluster_name | string)) }}
+         + ([] if paxosnode_restore_from | default('') | length > 0 else cluster_machines | bootstrap_problems(groups['paxosnodes'], cluster_name | string)) }}
     cluster_machines: "{{ dict(groups['all'] | zip(groups['all'] | map('extract', hostvars, ['cluster_machine', 'facts']) | map('default', none))) }}"
     cluster_ids: "{{ cluster_inventory_nodes | items2dict(key_name='host', value_name='id') }}"
   when: cluster_problems | length > 0
@@ -43,7 +43,7 @@
   block:
     - name: Query the membership epoch
       ansible.builtin.command:
-        argv: [/usr/local/bin/paxosctl, --config, "{{ cluster_node_config }}", --output, json, members]
+        argv: [/usr/local/bin/paxosctl, --config, "{{ cluster_node_config }}", --output, json, member, list]
       register: cluster_members
       changed_when: false
       failed_when: false
@@ -75,7 +75,7 @@
   ansible.builtin.command:
     argv: >-
       {{ [ansible_playbook_python, '-m', 'paxos_twisted.security.ca', cluster_cert_dir, cluster_name] + cluster_hosts_named
-         + (['--anew'] if cluster_renew_all | default(false) else []) }}
+         + (['--force'] if cluster_renew_all | default(false) else []) }}
   vars:
     cluster_hosts_named: >-
       {{ cluster_inventory_nodes | map(attribute='id') | zip(cluster_inventory_nodes | map(attribute='address')

@@ -24,7 +24,7 @@
     name: cluster
     tasks_from: files
   vars:
-    cluster_files: "{{ grafana_dashboard_names | copies(grafana_dashboards, grafana_config_dir ~ '/paxos') | with_folders }}"
+    cluster_files: "{{ grafana_dashboard_names | copies(grafana_dashboards, grafana_config_dir ~ '/paxos') | with_parent_dirs }}"
 
 - name: Write the provisioning files
   ansible.builtin.template:

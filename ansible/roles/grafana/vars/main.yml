@@ -12,7 +12,7 @@ grafana_provisioning_files:
   dashboards: "{{ grafana_config_dir }}/provisioning/dashboards/paxos.yml"
 grafana_admin_password: "{{ lookup('ansible.builtin.file', grafana_admin_password_file) }}"
 grafana_listens_everywhere: "{{ grafana_listen_address in ['', '0.0.0.0', '::'] }}"
-grafana_api_url: http://{{ ('127.0.0.1' if grafana_listens_everywhere else grafana_listen_address) | place(grafana_port) }}/api
+grafana_api_url: http://{{ ('127.0.0.1' if grafana_listens_everywhere else grafana_listen_address) | host_port(grafana_port) }}/api
 grafana_dashboard_paths: "{{ grafana_source_dashboards.files | map(attribute='path') | sort }}"
 grafana_dashboard_names: "{{ grafana_dashboard_paths | map('relpath', grafana_dashboards) }}"
 grafana_dashboard_uids: "{{ query('ansible.builtin.file', *grafana_dashboard_paths) | map('from_json') | map(attribute='uid') }}"
