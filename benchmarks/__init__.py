@@ -1,1 +1,1 @@
-"""Reproducible benchmarks. Production code does not import this package."""
+"""Measurements that anyone can repeat. Nothing here is imported by the product."""

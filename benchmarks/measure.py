@@ -1,4 +1,4 @@
-"""Measurement of a running system, and the data model for benchmark results."""
+"""Measurements of one system, and the record of a whole comparison."""
 
 import contextlib
 import gc
@@ -13,50 +13,50 @@ import msgspec
 from benchmarks.load import Load
 from benchmarks.sample import percentile
 from benchmarks.systems.system import System
-from benchmarks.usage import Usage, read_usage
+from benchmarks.usage import Usage, usage_of
 
 SYNC_PROBES = 50
 
 
 class Measurement(msgspec.Struct, frozen=True):
-    """The result of one workload run against one system."""
+    """One load on one system, once."""
 
     system: str
     load: Load
     throughput: float
-    """Commands per second."""
+    """Commands a second."""
     p50_ms: float
     p99_ms: float
     max_ms: float
     server_us: float
-    """CPU time of all nodes, in microseconds per command."""
+    """CPU time of all nodes, microseconds a command."""
     client_us: float
-    """CPU time of the load generator, in microseconds per command."""
+    """The same of the load generator."""
     rss_mb: float
-    """Total resident memory of all nodes at the end of the run."""
+    """Resident memory of all nodes, at the end."""
     written_bytes: float
-    """Bytes written to disk by all nodes, per command."""
+    """What all nodes sent to the disk, bytes a command."""
 
 
 class Outage(msgspec.Struct, frozen=True):
-    """The client-visible outage caused by killing the leader once."""
+    """One death of the leader."""
 
     system: str
     gap_ms: float
 
 
-class SystemRun(msgspec.Struct, frozen=True):
-    """Startup time and disk usage for one run of a system."""
+class Turn(msgspec.Struct, frozen=True):
+    """One time that a system ran."""
 
     system: str
     start_s: float
-    """Time from launch until the cluster was ready."""
+    """Until it served."""
     disk_mb: float
-    """Disk usage of all nodes after all workloads, including preallocated blocks."""
+    """On the disk after all loads, all nodes, blocks reserved in advance included."""
 
 
-class SystemInfo(msgspec.Struct, frozen=True):
-    """The version and configuration of a system under test."""
+class Subject(msgspec.Struct, frozen=True):
+    """What was measured."""
 
     system: str
     title: str
@@ -66,43 +66,41 @@ class SystemInfo(msgspec.Struct, frozen=True):
 
 
 class Results(msgspec.Struct):
-    """The serializable results of a comparison, from which tables and plots are generated."""
+    """Everything, as it goes to a file and into tables and plots."""
 
-    environment: list[str]
-    """Lines that describe the command, host and method."""
-    systems: list[SystemInfo] = []
+    setting: list[str]
+    """Machine, method, and the command line; one sentence each."""
+    subjects: list[Subject] = []
     measurements: list[Measurement] = []
     outages: list[Outage] = []
-    runs: list[SystemRun] = []
+    turns: list[Turn] = []
     notes: list[str] = []
-    """Messages about skipped or failed measurements."""
+    """What was skipped or failed; one sentence each."""
 
 
 def measure(system: System, load: Load, seconds: float) -> Measurement:
-    """Run one workload against a running system.
+    """Put one load on a system that runs.
 
     Raises:
-        LoadError: A request failed or timed out.
-        ClusterError: The cluster has no leader, or a node exited.
-        OSError: A connection failed.
+        LoadError, ClusterError, OSError: it did not work.
     """
-    usage_samples: list[tuple[Usage, float]] = []
+    marks: list[tuple[Usage, float]] = []
 
-    def sample_usage() -> None:
-        usage_samples.append((read_usage(system.pids()), system.client_cpu_s()))
+    def mark() -> None:
+        marks.append((usage_of(system.pids()), system.client_cpu_s()))
 
-    with _disable_gc():
-        sample = system.load(load, seconds, sample_usage, sample_usage)
+    with _no_collection():
+        sample = system.load(load, seconds, mark, mark)
     commands = sample.commands * load.batch
-    (before, client_before), (after, client_after) = usage_samples
-    sorted_rtts = sorted(sample.rtts_s)
+    (before, client_before), (after, client_after) = marks
+    ranked = sorted(sample.rtts_s)
     return Measurement(
         system=system.name,
         load=load,
         throughput=commands / sample.seconds,
-        p50_ms=percentile(sorted_rtts, 50) * 1e3,
-        p99_ms=percentile(sorted_rtts, 99) * 1e3,
-        max_ms=sorted_rtts[-1] * 1e3,
+        p50_ms=percentile(ranked, 50) * 1e3,
+        p99_ms=percentile(ranked, 99) * 1e3,
+        max_ms=ranked[-1] * 1e3,
         server_us=(after.cpu_s - before.cpu_s) / commands * 1e6,
         client_us=(client_after - client_before) / commands * 1e6,
         rss_mb=after.rss_bytes / 1e6,
@@ -111,8 +109,8 @@ def measure(system: System, load: Load, seconds: float) -> Measurement:
 
 
 @contextlib.contextmanager
-def _disable_gc() -> Iterator[None]:
-    """Disable garbage collection, whose pauses would be measured as server latency."""
+def _no_collection() -> Iterator[None]:
+    """A collection of our garbage would be seen as their latency; a closed loop makes no cycles."""
     gc.collect()
     gc.disable()
     try:
@@ -121,28 +119,28 @@ def _disable_gc() -> Iterator[None]:
         gc.enable()
 
 
-def describe_host(directory: Path) -> str:
-    """Describe this host, including the fsync latency of the disk that holds `directory`."""
-    model = "unknown CPU"
+def machine(directory: Path) -> str:
+    """A sentence about this machine, and what a sync of the disk below `directory` takes."""
+    model = "processor not named"
     with contextlib.suppress(OSError):
         lines = Path("/proc/cpuinfo").read_text(encoding="utf-8").splitlines()
         model = next((line.split(":", 1)[1].strip() for line in lines if line.startswith("model name")), model)
     memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
     return (
         f"{len(os.sched_getaffinity(0))} cores ({model}), {memory:.0f} GiB, Linux {platform.release()}; "
-        f"writing and syncing 4 KiB takes {measure_fsync_ms(directory):.2f} ms"
+        f"writing and syncing 4 KiB takes {sync_ms(directory):.2f} ms here"
     )
 
 
-def measure_fsync_ms(directory: Path) -> float:
-    """Return the median time to append and fsync 4 KiB, in milliseconds."""
-    durations = []
+def sync_ms(directory: Path) -> float:
+    """The median time that appending 4 KiB to a file takes until they are on the disk."""
+    took = []
     path = directory / "probe"
     with path.open("wb", buffering=0) as file:
         for _ in range(SYNC_PROBES):
             start = time.perf_counter()
             file.write(bytes(4096))
             os.fdatasync(file.fileno())
-            durations.append(time.perf_counter() - start)
+            took.append(time.perf_counter() - start)
     path.unlink()
-    return percentile(durations, 50) * 1e3
+    return percentile(took, 50) * 1e3

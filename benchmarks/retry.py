@@ -1,4 +1,4 @@
-"""Retrying of measurements that fail because of a leader change."""
+"""A load that a change of leader broke off is no measurement: say so, and measure once more."""
 
 from collections.abc import Callable
 from typing import TypeVar
@@ -7,26 +7,26 @@ import click
 
 from benchmarks.load import LoadError
 
-ATTEMPTS_MAX = 5
-"""Maximum number of attempts per measurement."""
+TIMES_MAX = 5
+"""A cluster that bears no load must not be asked for ever."""
 
 T = TypeVar("T")
 
 
-def retry_on_load_error(measure: Callable[[], T]) -> T:
-    """Call `measure` until it succeeds, reporting failures on stderr.
+def once_more_if_broken_off(measure: Callable[[], T]) -> T:
+    """What `measure` returns the first time that no request of it is refused. What went wrong before is told on stderr.
 
-    Do not use this when the point of the measurement is to detect disruption.
+    Not for a load that is to show whether something disturbs it.
 
     Args:
-        measure: Applies load to the current leader.
+        measure: puts a load on whoever leads when it is called.
 
     Raises:
-        LoadError: All `ATTEMPTS_MAX` attempts failed.
+        LoadError: it was broken off `TIMES_MAX` times.
     """
-    for _ in range(ATTEMPTS_MAX - 1):
+    for _ in range(TIMES_MAX - 1):
         try:
             return measure()
         except LoadError as error:
-            click.echo(f"measurement failed, retrying: {error}", err=True)
+            click.echo(f"broken off, once more: {error}", err=True)
     return measure()

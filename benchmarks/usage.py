@@ -1,4 +1,4 @@
-"""Resource usage of processes and directories on Linux."""
+"""What processes have cost so far, as Linux counts it."""
 
 import contextlib
 import os
@@ -6,46 +6,45 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
 
-_TICKS_PER_S = os.sysconf("SC_CLK_TCK")
-_PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
+_TICKS = os.sysconf("SC_CLK_TCK")
+_PAGE = os.sysconf("SC_PAGE_SIZE")
 
 
 class Usage(NamedTuple):
-    """Resource usage summed over processes. All fields except `rss_bytes` are cumulative."""
+    """Sums over processes; all but `rss_bytes` only grow."""
 
     cpu_s: float
-    """User and system time of all threads, with a resolution of 10 ms."""
+    """User and system time of all threads, in steps of 10 ms."""
     written_bytes: int
-    """Bytes sent to the storage layer, in whole pages and excluding file system overhead, or 0 if unavailable."""
+    """What went to the storage layer (whole pages, the file system's own writes not included); 0: not told."""
     rss_bytes: int
-    """Resident memory. Shared pages are counted once per process."""
+    """Resident memory; pages that processes share count once for each."""
 
 
-def read_usage(pids: Iterable[int]) -> Usage:
-    """Return the combined usage of running processes.
+def usage_of(pids: Iterable[int]) -> Usage:
+    """Of processes that live now.
 
     Raises:
-        OSError: A process does not exist.
+        OSError: one of them does not.
     """
     cpu, written, rss = 0, 0, 0
     for pid in pids:
-        proc_dir = Path("/proc") / str(pid)
-        fields = (proc_dir / "stat").read_text(encoding="utf-8", errors="replace").rsplit(")", 1)[1].split()
+        place = Path("/proc") / str(pid)
+        fields = (place / "stat").read_text(encoding="utf-8", errors="replace").rsplit(")", 1)[1].split()
         cpu += int(fields[11]) + int(fields[12])
-        rss += int(fields[21]) * _PAGE_BYTES
-        # Some containers deny access to this file.
+        rss += int(fields[21]) * _PAGE
+        # Some containers keep this file to themselves.
         with contextlib.suppress(PermissionError):
-            lines = (proc_dir / "io").read_text(encoding="ascii").splitlines()
+            lines = (place / "io").read_text(encoding="ascii").splitlines()
             written += next(int(line.split()[1]) for line in lines if line.startswith("write_bytes:"))
-    return Usage(cpu / _TICKS_PER_S, written, rss)
+    return Usage(cpu / _TICKS, written, rss)
 
 
-def measure_disk_usage(directory: Path) -> int:
-    """Return the disk usage of the files under `directory`, including preallocated blocks."""
+def disk_bytes(directory: Path) -> int:
+    """What the files below a directory take on the disk, blocks reserved in advance included."""
     total = 0
-    for parent, _, names in os.walk(directory):
+    for folder, _, names in os.walk(directory):
         for name in names:
-            # Log rotation and snapshots can delete files during the walk.
-            with contextlib.suppress(FileNotFoundError):
-                total += os.lstat(os.path.join(parent, name)).st_blocks * 512
+            with contextlib.suppress(FileNotFoundError):  # logs are rotated, snapshots replaced
+                total += os.lstat(os.path.join(folder, name)).st_blocks * 512
     return total

@@ -1,13 +1,14 @@
-"""Re-exports from the Grafana Foundation SDK.
+"""The part of Grafana's SDK that the dashboards use.
 
-An older release series on PyPI has higher version numbers, so pyproject.toml pins an exact version.
+The package index holds an older line of the SDK whose version numbers sort above all later ones, so pyproject.toml pins
+the version exactly.
 """
 
 import warnings
 
 with warnings.catch_warnings():
-    # The builders emit a deprecation warning in favor of the v2 schema, but file provisioning is most reliable with the
-    # classic schema.
+    # On import the builders warn that dashboards of the v2 model are preferred. Provisioning from files is safest with
+    # the classic one.
     warnings.simplefilter("ignore", DeprecationWarning)
     from grafana_foundation_sdk.builders import (
         bargauge,

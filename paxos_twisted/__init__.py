@@ -1,3 +1,3 @@
-"""State machine replication on Twisted, with tools for observability and fault injection."""
+"""Run, watch and break a replicated state machine."""
 
 __version__ = "0.2.0"

@@ -2,21 +2,21 @@
 
 from pathlib import Path
 
-from prometheus.alerts import ALERTS, RUNBOOK_URL
-from prometheus.recording import RECORDING_RULES
+from prometheus.alerts import ALERTS, RUNBOOKS
+from prometheus.recording import RECORDINGS
 from prometheus.rules import alerts_yaml, recording_yaml
 
-RULES_DIR = Path(__file__).parent / "rules"
+FOLDER = Path(__file__).parent / "rules"
 
 
-def render_files() -> dict[Path, str]:
-    """Return the contents of each generated file by path."""
+def generated() -> dict[Path, str]:
+    """The generated files and what belongs in them."""
     return {
-        RULES_DIR / "paxos-recording.yml": recording_yaml("paxos-recording", RECORDING_RULES, "recording.py"),
-        RULES_DIR / "paxos-alerts.yml": alerts_yaml("paxos-alerts", ALERTS, RUNBOOK_URL, "alerts.py"),
+        FOLDER / "paxos-recording.yml": recording_yaml("paxos-recording", RECORDINGS, "recording.py"),
+        FOLDER / "paxos-alerts.yml": alerts_yaml("paxos-alerts", ALERTS, RUNBOOKS, "alerts.py"),
     }
 
 
 if __name__ == "__main__":
-    for path, text in render_files().items():
+    for path, text in generated().items():
         path.write_text(text, encoding="utf-8")

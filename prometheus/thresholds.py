@@ -1,6 +1,7 @@
-"""Thresholds shared by alerts, runbooks and dashboards.
+"""Numbers that alert expressions, their texts, runbooks and the lines in dashboards share.
 
-Latency thresholds coincide with histogram bucket bounds, so that alerts do not depend on interpolation.
+Times that are compared with quantiles are bucket bounds of the histograms, so that they are measured and not
+interpolated.
 """
 
 from typing import Final
@@ -9,58 +10,56 @@ from paxos_twisted.common.limits import DISK_RESERVE_BYTES
 from paxos_twisted.consensus.settings import Settings
 from paxos_twisted.observability.buckets import COMMIT_BOUNDS
 from paxos_twisted.observability.metrics import FSYNC_BOUNDS, LAG_BOUNDS
-from paxos_twisted.security.identity import EXPIRY_WARNING_S
+from paxos_twisted.security.identity import WARN_S
 
 JOB: Final = "paxosnode"
 """The scrape job of the nodes."""
 
-HOST_JOB: Final = "machine"
-"""The optional node-exporter scrape job."""
+MACHINES: Final = "machine"
+"""The scrape job of the machines (node-exporter), where there is one."""
 
-EVALUATION_INTERVAL_S: Final = 1
-"""The scrape and rule evaluation interval. It is short because a failover takes under a second."""
+EVALUATION_S: Final = 1
+"""Between two scrapes, and between two evaluations: a failover takes less than a second."""
 
 SCRAPE_TIMEOUT_S: Final = 0.9
-"""The time after which a scrape fails and the node is reported as down."""
+"""A node that has not answered by then counts as down for that scrape."""
 
 LATENCY_S: Final = 0.1
-"""The p99 request latency threshold, about 20 times that of a healthy cluster on a LAN."""
+"""The 99th percentile of answers to clients; twenty times what a healthy cluster on one switch needs."""
 
 FSYNC_S: Final = 0.1
-"""The p99 group commit latency threshold, one tenth of the default `disk_slow` timeout."""
+"""The 99th percentile of durable commits; a tenth of the time after which a node calls its disk slow."""
 
-REACTOR_LAG_S: Final = 0.1
-"""The p99 reactor lag threshold, equal to the default heartbeat interval."""
+REACTOR_S: Final = 0.1
+"""The 99th percentile of how late the reactor is: as long as the time between two heartbeats."""
 
 LAG_SLOTS: Final = 50_000
-"""The replica lag threshold, half of the default snapshot interval.
+"""Slots behind the furthest node: half of what lies between two snapshots. Scrapes are up to a second apart, so a busy
+cluster (10 000 commands a second) seems to lag by a fifth of this."""
 
-Scrapes are staggered by up to a second, so at 10,000 commands per second the apparent lag is a fifth of this.
-"""
-
-LEADER_CHANGES_MARGIN: Final = 1
-"""Leader changes allowed in ten minutes, beyond the one per node that a rolling restart may cause."""
+LEADER_CHANGES_SPARE: Final = 1
+"""Leader changes in ten minutes beyond one for each node, which is what a rolling restart may cause."""
 
 DISK_FREE_BYTES: Final = 16 * DISK_RESERVE_BYTES
-"""The free space threshold (1 GiB). Near `DISK_RESERVE_BYTES`, nodes accept only reads and deletes."""
+"""1 GiB. With little more than DISK_RESERVE_BYTES on a majority's disks only reads and deletes are taken."""
 
-CERTIFICATE_WARNING_S: Final = EXPIRY_WARNING_S
-"""Alert a month before expiry, when the programs also start to warn."""
+CERTIFICATE_S: Final = WARN_S
+"""A month: as soon as programs warn their users."""
 BACKUP_AGE_S: Final = 2 * 86_400
-"""The maximum age of the latest backup. ansible/backup.yml schedules one per day."""
+"""The timer of ansible/backup.yml makes one each day."""
 
-VERIFICATION_AGE_S: Final = 8 * 86_400
-"""The maximum age of the last successful test restore, which runs weekly."""
+TRIAL_AGE_S: Final = 8 * 86_400
+"""Another one restores the newest each week."""
 
 CLOCK_SKEW_S: Final = 0.5
-"""The maximum offset from the cluster's median clock. Skew affects timestamps, not safety or timers."""
+"""From the median of the cluster's machines. Safety and timers do not depend on it; times in logs and reports do."""
 
 FAILOVER_CRASH_S: Final = 0.15
-"""The failover time target for a process crash, which peers detect at once from closed sockets."""
+"""What a failover may take when the leader's process dies: its sockets tell the others at once."""
 
 FAILOVER_POWER_CUT_S: Final = (Settings().delay_ms + 300) / 1000
-"""The failover time target for a host failure, which includes the failure detector timeout."""
+"""What it may take when the leader's machine dies: nobody tells, so the failure detector's delay comes first."""
 
 assert LATENCY_S in COMMIT_BOUNDS
 assert FSYNC_S in FSYNC_BOUNDS
-assert REACTOR_LAG_S in LAG_BOUNDS
+assert REACTOR_S in LAG_BOUNDS

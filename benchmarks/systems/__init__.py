@@ -1,1 +1,1 @@
-"""Adapters for the systems under test. `registry` lists them by name."""
+"""The systems that are compared, one module each; `registry` lists them."""

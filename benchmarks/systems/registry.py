@@ -1,8 +1,8 @@
-"""Registry of the systems under test, by command-line name."""
+"""All systems, by name."""
 
-from benchmarks.systems.baseline import Baseline
+from benchmarks.systems.baseline import Floor
 from benchmarks.systems.etcd import Etcd, EtcdEncrypted
-from benchmarks.systems.paxos_cluster import PaxosTwisted, PaxosTwistedKv, PaxosTwistedStaleReads, PaxosTwistedTls
+from benchmarks.systems.paxos_cluster import Ours, OursEncrypted, OursKv, OursOld
 from benchmarks.systems.pysyncobj import (
     PySyncObjMemory,
     PySyncObjSynced,
@@ -10,18 +10,18 @@ from benchmarks.systems.pysyncobj import (
 from benchmarks.systems.system import System
 from benchmarks.systems.zookeeper import ZooKeeper
 
-SYSTEMS: dict[str, type[System]] = {
+ALL: dict[str, type[System]] = {
     system.name: system
     for system in (
-        PaxosTwisted,
-        PaxosTwistedKv,
-        PaxosTwistedStaleReads,
-        PaxosTwistedTls,
+        Ours,
+        OursKv,
+        OursOld,
+        OursEncrypted,
         Etcd,
         EtcdEncrypted,
         ZooKeeper,
         PySyncObjSynced,
         PySyncObjMemory,
-        Baseline,
+        Floor,
     )
 }

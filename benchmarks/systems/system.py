@@ -1,4 +1,4 @@
-"""The interface that each system under test implements."""
+"""What the comparison asks of a system: some nodes on this machine, load on them, and the death of their leader."""
 
 import time
 from abc import ABC, abstractmethod
@@ -6,162 +6,156 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import ClassVar
 
-from benchmarks.load import KEY_COUNT, Load, Session, connect, disconnect, run, run_load
+from benchmarks.load import KEYS, Load, Session, connect, disconnect, run, run_load
 from benchmarks.outage import run_outage
 from benchmarks.sample import Sample
 
-READY_TIMEOUT_S = 60.0
-"""Startup timeout. It allows for a JVM on a busy host."""
+READY_S = 60.0
+"""A JVM on a busy machine takes seconds; more than this is a fault."""
 TIMEOUT_S = 10.0
-"""Socket timeout for connection setup."""
+"""For one connection's handshake."""
 
-PRELOAD_KEYS_PER_SESSION = 13
-"""Number of keys that each connection writes before a read workload. It must divide `KEY_COUNT`."""
+WRITTEN_IN_TURN = 13
+"""Keys that one connection writes before they are read. It divides KEYS."""
 
 Address = tuple[str, int]
 
 
 class System(ABC):
-    """A local cluster of one system, with node IDs from 1. It can be started and stopped repeatedly."""
+    """The nodes of one system, numbered from 1. `start` … `stop` may be repeated."""
 
     name: ClassVar[str]
-    """The name used on the command line."""
+    """As it is typed on the command line."""
     title: ClassVar[str]
-    """The name shown in tables."""
+    """As the tables show it."""
     has_writes: ClassVar[bool] = True
-    """Whether to measure writes. If False, only read-only workloads run."""
+    """False: only its reads are measured."""
     has_values: ClassVar[bool] = True
-    """Whether the value size is configurable."""
+    """Whether the size of what is written can be chosen."""
     has_batches: ClassVar[bool] = False
-    """Whether a request can contain a batch of operations."""
+    """Whether one request can hold many operations."""
     has_reads: ClassVar[bool] = True
-    """Whether the system has read requests."""
+    """Whether reads are requests of their own."""
     warm_up_s: ClassVar[float] = 2.0
-    """Duration of the warm-up load at the start of each run."""
+    """Load before the first measurement of a turn."""
 
     def __init__(self, nodes: int = 3) -> None:
         self.nodes = nodes
 
     @classmethod
     @abstractmethod
-    def unavailable_reason(cls) -> str | None:
-        """Return why the system cannot run on this host and how to install it, or None if it can run."""
+    def missing(cls) -> str | None:
+        """A sentence that says why it cannot run here and what to do; None: it can."""
 
     @abstractmethod
     def version(self) -> str:
-        """Return the versions of the system and its runtime."""
+        """Of the program and of what it runs on."""
 
     @abstractmethod
     def settings(self) -> list[str]:
-        """Describe the durability guarantees and any non-default settings."""
+        """What differs from the defaults, and what durability that means; one sentence each."""
 
     @abstractmethod
     def command(self) -> str:
-        """Return the command line of node 1."""
+        """How node 1 was started last."""
 
     @abstractmethod
     def start(self, directory: Path) -> None:
-        """Start the nodes with their data in the empty `directory`, and wait until they are ready.
+        """Start the nodes, which keep everything below `directory` (empty), and wait until they serve.
 
         Raises:
-            ClusterError: The nodes did not become ready.
+            ClusterError: they do not.
         """
 
     @abstractmethod
     def stop(self) -> None:
-        """Kill all processes, ignoring any that have already exited."""
+        """End every process. Never raises for one that has ended already."""
 
     @abstractmethod
     def restart(self, node: int) -> None:
-        """Restart a killed node, and wait until all nodes are ready.
+        """Start a killed node again, and wait until all nodes serve.
 
         Raises:
-            ClusterError: The nodes did not become ready.
+            ClusterError: they do not.
         """
 
     @abstractmethod
     def leader(self) -> int:
-        """Wait for a leader, and return its node ID.
+        """Wait until a node leads.
 
         Raises:
-            ClusterError: No leader was elected in time.
+            ClusterError: none does.
         """
 
     @abstractmethod
     def kill(self, node: int) -> None:
-        """Kill a node with SIGKILL."""
+        """kill -9."""
 
     @abstractmethod
     def pids(self) -> list[int]:
-        """Return the process IDs of the running nodes."""
+        """Of the nodes that live."""
 
     @abstractmethod
     def client_cpu_s(self) -> float:
-        """Return the cumulative CPU time of the load generator."""
+        """CPU time of the load generator so far."""
 
     @abstractmethod
-    def load(self, load: Load, seconds: float, on_start: Callable[[], None], on_end: Callable[[], None]) -> Sample:
-        """Run a closed-loop workload against the leader. See `benchmarks.load.run_load`.
+    def load(self, load: Load, seconds: float, at_start: Callable[[], None], at_end: Callable[[], None]) -> Sample:
+        """A closed loop on the leader, see `benchmarks.load.run_load`.
 
         Raises:
-            LoadError: A request failed or timed out.
-            ClusterError: The cluster has no leader, or a node exited.
-            OSError: A connection failed.
+            LoadError, OSError, ClusterError: it did not work.
         """
 
     @abstractmethod
-    def measure_outage(self) -> float:
-        """Kill the leader under load, and return the longest client gap in seconds. See `benchmarks.outage`.
+    def outage(self) -> float:
+        """Kill the leader under load; the longest gap of a client in seconds, see `benchmarks.outage`.
 
         Raises:
-            OutageError: A client did not recover in time.
-            ClusterError: The cluster has no leader, or a node exited.
+            OutageError, ClusterError: it did not work.
         """
 
 
 class WireSystem(System):
-    """A system whose wire protocol the load generator implements directly."""
+    """A system whose clients are connections that we write the bytes of ourselves."""
 
     @abstractmethod
     def addresses(self) -> dict[int, Address]:
-        """Return the client address of each node."""
+        """Where clients connect, of every node."""
 
     @abstractmethod
-    def dial(self, address: Address, timeout_s: float, load: Load, first_key: int) -> Session:
-        """Open a session that sends the requests of `load`, starting at key index `first_key`.
+    def dial(self, address: Address, timeout_s: float, load: Load, first: int) -> Session:
+        """Open a client's connection, for requests as this load has them, from key number `first` on.
 
         Raises:
-            OSError: The connection failed.
+            OSError: nobody is there.
         """
 
     def client_cpu_s(self) -> float:
         return time.process_time()
 
-    def load(self, load: Load, seconds: float, on_start: Callable[[], None], on_end: Callable[[], None]) -> Sample:
+    def load(self, load: Load, seconds: float, at_start: Callable[[], None], at_end: Callable[[], None]) -> Sample:
         address = self.addresses()[self.leader()]
         if load.reads:
-            self._preload(address, load._replace(reads=0))
-        session_count = 0
+            self._write_all(address, load._replace(reads=0))
+        dialled = 0
 
         def dial() -> Session:
-            nonlocal session_count
-            session_count += 1
-            # The prime stride starts each session at a different key.
-            return self.dial(address, TIMEOUT_S, load, session_count * 7919)
+            nonlocal dialled
+            dialled += 1
+            return self.dial(address, TIMEOUT_S, load, dialled * 7919)  # no two begin with the same key
 
-        return run_load(dial, load.connections, load.outstanding, seconds, on_start, on_end)
+        return run_load(dial, load.connections, load.outstanding, seconds, at_start, at_end)
 
-    def _preload(self, address: Address, load: Load) -> None:
-        """Write a value of the workload's size to every key."""
-        starts = iter(range(0, KEY_COUNT, PRELOAD_KEYS_PER_SESSION))
-        sessions = connect(
-            lambda: self.dial(address, TIMEOUT_S, load, next(starts)), KEY_COUNT // PRELOAD_KEYS_PER_SESSION
-        )
-        for _ in range(PRELOAD_KEYS_PER_SESSION):
+    def _write_all(self, address: Address, load: Load) -> None:
+        """Let every key hold a value of the size that is to be read."""
+        starts = iter(range(0, KEYS, WRITTEN_IN_TURN))
+        sessions = connect(lambda: self.dial(address, TIMEOUT_S, load, next(starts)), KEYS // WRITTEN_IN_TURN)
+        for _ in range(WRITTEN_IN_TURN):
             run(sessions, 1, 0.0, TIMEOUT_S)
         disconnect(sessions)
 
-    def measure_outage(self) -> float:
+    def outage(self) -> float:
         leader, addresses = self.leader(), self.addresses()
         return run_outage(
             lambda address, timeout_s: self.dial(address, timeout_s, Load(1, 1), 0),

@@ -1,4 +1,4 @@
-"""A pull-based iterator over a topic's events."""
+"""Events of a topic, one after the other, for whoever takes them in their own time."""
 
 from collections.abc import AsyncIterator, Sequence
 from typing import Any
@@ -8,38 +8,30 @@ from twisted.internet.defer import Deferred
 from paxos_twisted_client.pool import Pool
 
 
-async def iter_events(pool: Pool, topic: str, start: int) -> AsyncIterator[tuple[int, Any]]:
-    """Iterate over a topic indefinitely, fetching more events only after the previous ones are consumed.
-
-    Args:
-        pool: The connection pool.
-        topic: The topic to read.
-        start: The position of the first event. Negative values count from the end.
-
-    Yields:
-        (position, event) pairs, in order.
+async def follow(pool: Pool, topic: str, start: int) -> AsyncIterator[tuple[int, Any]]:
+    """Positions and events, without end. The next ones are asked for when all are taken, so none pile up here.
 
     Raises:
-        ValueError: The pool is already subscribed to the topic.
+        ValueError: this client follows the topic already.
     """
     while True:
-        if topic in pool.subscriptions:
-            raise ValueError(f"already subscribed to {topic!r}; open another client for a second subscription")
-        first, events = await _fetch_events(pool, topic, start)
+        if topic in pool.feeds:
+            raise ValueError(f"this client follows {topic!r} already; open another one")
+        first, events = await _next(pool, topic, start)
         for position, event in enumerate(events, first):
             yield position, event
         start = first + len(events)
 
 
-async def _fetch_events(pool: Pool, topic: str, start: int) -> tuple[int, Sequence[Any]]:
-    received: Deferred[tuple[int, Sequence[Any]]] = Deferred()
+async def _next(pool: Pool, topic: str, start: int) -> tuple[int, Sequence[Any]]:
+    some: Deferred[tuple[int, Sequence[Any]]] = Deferred()
 
-    def on_events(first: int, events: Sequence[Any]) -> None:
-        if events and not received.called:
-            received.callback((first, events))
+    def take(first: int, events: Sequence[Any]) -> None:
+        if events and not some.called:
+            some.callback((first, events))
 
-    subscription = pool.subscribe(topic, start, on_events)
+    feed = pool.follow(topic, start, take)
     try:
-        return await received
+        return await some
     finally:
-        subscription.close()
+        feed.close()

@@ -1,31 +1,31 @@
-"""Client timeout and backoff settings."""
+"""How patient a client is."""
 
 from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
-class Timeouts:
-    """A client's timeouts and retry backoff, in seconds."""
+class Patience:
+    """Times after which a client gives up something. Dial, read and write are apart, as they mean different things."""
 
     dial_s: float = 0.5
-    """The time limit for connecting, including the handshake."""
+    """From the first SYN to the node's welcome."""
     read_s: float = 1.0
-    """The maximum time without data from a node while a request is in flight."""
+    """Silence of a node that owes us an answer."""
     write_s: float = 1.0
-    """The maximum time that writes may stay blocked on a node that sends nothing."""
+    """A node that does not take our bytes."""
     request_s: float = 10.0
-    """The time limit for a request, including all retries."""
-    backoff_min_s: float = 0.010
-    """The initial delay between leader discovery rounds. An election takes a small multiple of this."""
-    backoff_max_s: float = 0.200
-    """The maximum delay between leader discovery rounds."""
-    backoff_factor: float = 1.5
-    """The multiplier for successive delays. At 1.5, backoff prolongs an outage by at most about half."""
+    """One request, over all attempts. Then its outcome is unknown, or refused when it certainly was not applied."""
+    pause_min_s: float = 0.010
+    """First pause after all nodes were asked for the leader in vain. An election takes a few times this."""
+    pause_max_s: float = 0.200
+    """Longest such pause."""
+    pause_growth: float = 1.5
+    """Each pause is that much longer than the one before it: a leader is found at most half an outage late."""
 
     def __post_init__(self) -> None:
         assert self.dial_s > 0
         assert self.read_s > 0
         assert self.write_s > 0
         assert self.request_s > 0
-        assert 0 < self.backoff_min_s <= self.backoff_max_s
-        assert self.backoff_factor > 1
+        assert 0 < self.pause_min_s <= self.pause_max_s
+        assert self.pause_growth > 1

@@ -1,1 +1,1 @@
-"""Tools for testing real and simulated clusters under load and injected faults."""
+"""Where clusters are tried: simulated ones and real ones, under load and faults, and judged."""

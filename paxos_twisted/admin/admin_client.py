@@ -1,4 +1,4 @@
-"""Blocking client for a node's HTTP admin API, and the schemas of its responses."""
+"""A node's HTTP pages, as a tool sees them. One short connection a call: a tool may wait, a node may be dead."""
 
 import http.client
 import json
@@ -13,62 +13,62 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from paxos_twisted.common.address import Address, connect
-from paxos_twisted.common.principal import AuthenticationError
-from paxos_twisted.common.sanitize import escape_control_chars, escape_strings
+from paxos_twisted.common.principal import Stranger
+from paxos_twisted.common.sanitize import all_visible, visible
 from paxos_twisted.common.types import NO_NODE, NO_ROUND, NO_SLOT, NodeId
 from paxos_twisted.config.config import Config
-from paxos_twisted.observability.recording_segment import RecordingUpdate
-from paxos_twisted.observability.trace_types import TraceBatch
-from paxos_twisted.protocol.command import MemberInfo
-from paxos_twisted.security.identity import Identity, IdentityError, describe_tls_error, load_client_identity
+from paxos_twisted.observability.recording_segment import Reels
+from paxos_twisted.observability.trace_types import Story
+from paxos_twisted.protocol.command import Seat
+from paxos_twisted.security.identity import Identity, IdentityError, my_identity, why_not
 
 TIMEOUT_S: Final = 2.0
-"""Default request timeout. A healthy node responds within milliseconds; a paused node never does."""
+"""A node that is alive answers within milliseconds; one that is frozen never does."""
 
-RESPONSE_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Maximum number of bytes read from a non-streaming response."""
+ANSWER_BYTES_MAX: Final = 16 * 1024 * 1024
+"""A longer answer is not one of ours."""
 
 Value = TypeVar("Value")
 
 
 class NodeError(Exception):
-    """An admin request failed. Control characters in the message are escaped."""
+    """The node did not do what was asked. The text is a sentence for people."""
 
-    def __init__(self, message: str) -> None:
-        super().__init__(escape_control_chars(message))
-
-
-class NodeUnreachableError(NodeError):
-    """The connection to the node failed or timed out."""
+    def __init__(self, text: str) -> None:
+        super().__init__(visible(text))
 
 
-class NodeNotListeningError(NodeUnreachableError):
-    """The connection was refused: the node is down or has not opened its port yet."""
+class NodeUnreachable(NodeError):
+    """Nobody answered there."""
 
 
-class NodeRejectedError(NodeError):
-    """The node responded with an HTTP error status."""
+class NobodyListens(NodeUnreachable):
+    """Its port is closed: it is dead, or was started only just now."""
 
-    def __init__(self, message: str, code: int) -> None:
-        super().__init__(message)
+
+class NodeRefused(NodeError):
+    """The node answered, but not with success."""
+
+    def __init__(self, text: str, code: int) -> None:
+        super().__init__(text)
         self.code = code
-        """The HTTP status code."""
+        """HTTP status."""
 
 
 class PeerStatus(msgspec.Struct, frozen=True):
-    """A node's view of one of its peers."""
+    """What a node says of another one."""
 
     up: bool = False
     suspected: bool = False
     rtt_ms: float | None = None
     adu: int = NO_SLOT
     dropped: int = 0
-    error: str = ""
-    """The reason the peer is disconnected, or ""."""
+    trouble: str = ""
+    """Why there is no connection to it."""
 
 
 class DiskStatus(msgspec.Struct, frozen=True):
-    """The state of a node's storage."""
+    """What a node says of its disk."""
 
     state: str = "good"
     write_no: int = 0
@@ -78,27 +78,27 @@ class DiskStatus(msgspec.Struct, frozen=True):
 
 
 class SnapshotStatus(msgspec.Struct, frozen=True):
-    """The latest durable snapshot."""
+    """The newest durable snapshot."""
 
     slot: int
-    chunks: int = 0
+    pieces: int = 0
 
 
-class SlotCounts(msgspec.Struct, frozen=True):
-    """Applied slots, counted by outcome."""
+class Commands(msgspec.Struct, frozen=True):
+    """What became of the slots up to `applied`. Their sum is the number of slots."""
 
     applied: int = 0
     """Commands that took effect."""
     noops: int = 0
-    """Slots that a new leader filled with no-ops."""
+    """Slots that a new leader filled with nothing."""
     duplicates: int = 0
-    """Retried commands that were deduplicated."""
+    """Repetitions of a command that had its effect already; they had none."""
     from_snapshot: int = 0
-    """Slots covered by an installed snapshot, whose individual outcomes are unknown."""
+    """Slots whose effect came with a snapshot: what was in them is not known here."""
 
     @property
     def slots(self) -> int:
-        """The total number of applied slots."""
+        """All of them together."""
         return self.applied + self.noops + self.duplicates + self.from_snapshot
 
 
@@ -109,11 +109,11 @@ class StateHash(msgspec.Struct, frozen=True):
     digest: str = ""
 
 
-class NodeEvent(msgspec.Struct, frozen=True, omit_defaults=True):
-    """An entry in the /events response; see `event_log.py`."""
+class Happening(msgspec.Struct, frozen=True, omit_defaults=True):
+    """One event of /events, see `event_log.py`."""
 
     time_ns: int
-    """Unix time according to the node's clock."""
+    """Since 1970, by the node's clock."""
     event: str
     peer: int | None = None
     rnd: int | None = None
@@ -121,35 +121,35 @@ class NodeEvent(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
-    """A cluster member, as listed by /status and /members."""
+    """One member of the cluster."""
 
     node: int
     address: str
     http: str = ""
-    storage_id: str = ""
-    """The random ID of the member's data directory."""
+    identity: str = ""
+    """Of its data directory."""
 
     @property
-    def member_info(self) -> MemberInfo:
-        """This member in the form used by reconfiguration commands."""
-        return MemberInfo(NodeId(self.node), self.address, self.http, self.storage_id)
+    def seat(self) -> Seat:
+        """The same, as a seal names it."""
+        return Seat(NodeId(self.node), self.address, self.http, self.identity)
 
 
-NO_SOURCE_ERROR: Final = "no known node is serving clients"
-"""The value of `LearnerStatus.error` when a learner has no node to replicate from."""
+NO_SOURCE: Final = "none of the nodes that it knows serves clients"
+"""A `LearnerStatus.trouble`."""
 
 
 class LearnerStatus(msgspec.Struct, frozen=True):
-    """The catch-up progress of a non-voting node."""
+    """How far a new node is that follows the cluster without a vote."""
 
     applied: int = NO_SLOT
     is_caught_up: bool = False
-    error: str = ""
-    """The reason the learner is not making progress, or ""."""
+    trouble: str = ""
+    """Why it does not get on."""
 
 
 class NodeStatus(msgspec.Struct, frozen=True):
-    """The /status response. Unknown keys from newer nodes are ignored."""
+    """/status of one node. Keys that a newer node adds are ignored."""
 
     cluster: str
     node: int
@@ -163,71 +163,67 @@ class NodeStatus(msgspec.Struct, frozen=True):
     leader_address: str | None = None
     address: str = ""
     http: str = ""
-    """The HTTP address. Like `address`, it comes from the node's own configuration file."""
+    """Its own addresses, as its file has them."""
     round: int = NO_ROUND
     adu: int = NO_SLOT
     applied: int = NO_SLOT
     ready: bool = False
     not_ready: str = ""
-    """The human-readable reason the node is not ready, or ""."""
+    """Why not, as a sentence."""
     caught_up: bool = False
     peers: dict[str, PeerStatus] = {}
     disk: DiskStatus = DiskStatus()
     snapshot: SnapshotStatus | None = None
     sessions: int = 0
-    commands: SlotCounts = SlotCounts()
+    commands: Commands = Commands()
     commits: dict[str, int] = {}
-    """Committed instances by commit path (EPaxos only)."""
+    """With EPaxos: how many instances have committed, by the path that they took."""
     clients: int = 0
     leader_changes: int = 0
     state_hash: StateHash = StateHash()
     faults: list[str] | None = None
     findings: list[str] = []
-    storage_id: str = ""
-    """The random ID of the node's data directory."""
+    identity: str = ""
+    """Random name of its data directory."""
     epoch: int = 0
-    """The membership epoch, which every reconfiguration increments."""
+    """How often the members have changed."""
     format: int = 0
-    """The cluster format version; see `paxos_twisted.common.format_version`."""
+    """Of the cluster, see `paxos_twisted.common.format_version`."""
     newest_format: int = 0
-    """The highest format version that this node supports."""
+    """The newest one that this node knows."""
     settings: str = ""
-    """The digest of the cluster-wide settings, excluding the membership."""
-    recovery_id: str = ""
-    """The timestamp and nonce of the last forced recovery, or "" if there was none."""
+    """Digest of what must be equal on all nodes, without the members."""
+    rescue: str = ""
+    """Date and a random word of the last rescue; empty: there was none."""
     members: list[MemberStatus] = []
-    last_known_members: list[MemberStatus] = []
-    """The latest membership known to a removed node, if it has changed again since the removal."""
+    later_members: list[MemberStatus] = []
+    """If it has left, and the members have changed again since: the newest ones of which it has heard."""
     since_ms: dict[str, int] = {}
-    """The Unix time at which this node first saw each member, by node ID."""
+    """When this node has first seen each of them as a member, since 1970, by their ids."""
     learner: LearnerStatus | None = None
-    """Catch-up progress, or None unless the node has a new data directory."""
+    """None: its data directory is not a new one."""
 
     @property
     def is_starting(self) -> bool:
-        """Whether the node is still replaying its log, in which case most fields have their defaults."""
+        """It still reads its log, and has said nothing but its name."""
         return self.role == "starting"
 
     @property
-    def member_infos(self) -> tuple[MemberInfo, ...]:
-        """The members in the form used by reconfiguration commands."""
-        return tuple(member.member_info for member in self.members)
+    def seats(self) -> tuple[Seat, ...]:
+        """The members, as a seal names them."""
+        return tuple(one.seat for one in self.members)
 
 
-class _EventsResponse(msgspec.Struct, frozen=True):
-    events: list[NodeEvent]
+class _EventsPage(msgspec.Struct, frozen=True):
+    events: list[Happening]
 
 
-class _ClockResponse(msgspec.Struct, frozen=True):
+class _ClockPage(msgspec.Struct, frozen=True):
     unix_ns: int
 
 
-class AdminClient:
-    """Client for the HTTP endpoints of one node.
-
-    Each call opens a new connection. Methods raise `NodeError` if the node is unreachable, rejects the request or
-    returns an invalid response.
-    """
+class NodeApi:
+    """The pages of one node."""
 
     def __init__(
         self,
@@ -238,179 +234,213 @@ class AdminClient:
     ) -> None:
         self.node = node
         self.address = address
-        """The HTTP address, or None if the node has none configured."""
+        """None: the configuration lets this node answer no HTTP."""
         self._identity = identity
-        """The caller's TLS identity, the error from loading it, or None if TLS is disabled."""
+        """With what we prove who we are, or why we cannot; None: the cluster speaks clear text."""
         self.timeout_s = timeout_s
-        """The timeout for each socket operation."""
+        """For each part of an answer."""
 
-    def with_timeout(self, timeout_s: float) -> "AdminClient":
-        """Return a copy of this client with a different timeout."""
+    def with_timeout(self, timeout_s: float) -> "NodeApi":
+        """The same pages, with more or less patience."""
         api = copy(self)
         api.timeout_s = timeout_s
         return api
 
     def status(self) -> NodeStatus:
-        """Fetch the node's status and verify its node ID."""
-        status = self._get_json("/status", NodeStatus)
+        """What the node says of itself.
+
+        Raises:
+            NodeError: it does not answer, or not as a node does.
+        """
+        status = self._decoded("/status", NodeStatus)
         if status.node != self.node:
-            raise NodeError(f"unexpected node at {self.address}: node {status.node} of cluster {status.cluster}")
+            raise NodeError(f"node {status.node} of cluster {status.cluster} answers at {self.address}")
         return status
 
-    def readiness_error(self) -> str | None:
-        """Return the reason the node is unready or unreachable, or None if it is ready."""
+    def not_ready(self) -> str | None:
+        """None when the node serves, otherwise why not (also when it does not answer)."""
         try:
-            self.get("/readyz")
+            self.page("/readyz")
         except NodeError as error:
             return str(error)
         return None
 
     def members(self) -> list[MemberStatus]:
-        """Fetch the current members, or an empty list if the membership has never changed.
+        """Who and where the members are; empty: they have never changed. It costs the node far less than `status`.
 
-        This is much cheaper for the node than `status`, but fails unless the node is serving clients.
+        Raises:
+            NodeError: it does not answer, or does not serve.
         """
-        return self._get_json("/members", list[MemberStatus])
+        return self._decoded("/members", list[MemberStatus])
 
-    def events(self) -> list[NodeEvent]:
-        """Fetch recent leadership and connection events, oldest first."""
-        return self._get_json("/events", _EventsResponse).events
+    def events(self) -> list[Happening]:
+        """The last changes of leader and links, oldest first.
+
+        Raises:
+            NodeError: it does not answer, or knows no such page.
+        """
+        return self._decoded("/events", _EventsPage).events
 
     def clock_ns(self) -> int:
-        """Fetch the node's Unix time in nanoseconds."""
-        return self._get_json("/clock", _ClockResponse).unix_ns
+        """What time it is there, in nanoseconds since 1970.
 
-    def poll_trace(self, previous: TraceBatch) -> TraceBatch:
-        """Fetch the trace lines recorded since the `previous` response."""
-        return msgspec.convert(
-            self.post("watch", {"stream_id": previous.stream_id, "total_lines": previous.total_lines}), TraceBatch
-        )
+        Raises:
+            NodeError: it does not answer, or knows no such page.
+        """
+        return self._decoded("/clock", _ClockPage).unix_ns
 
-    def recent_segments(self) -> RecordingUpdate:
-        """Fetch the flight recorder's most recent messages and client requests."""
-        return self._get_json("/segments", RecordingUpdate)
+    def story(self, before: Story) -> Story:
+        """What the node has said, decided and gone through since the answer before.
 
-    def last_minute_segments(self) -> RecordingUpdate:
-        """Fetch the flight recorder's last minute. Busy periods are sampled."""
-        return self._get_json("/segments?minute=1", RecordingUpdate)
+        Raises:
+            NodeError: it does not answer, or refuses.
+        """
+        return msgspec.convert(self.order("watch", {"watch": before.watch, "told": before.told}), Story)
+
+    def reels(self) -> Reels:
+        """What the node has noted of its last messages and calls.
+
+        Raises:
+            NodeError: it does not answer, or knows no such page.
+        """
+        return self._decoded("/reels", Reels)
+
+    def minute(self) -> Reels:
+        """The same of the whole last minute; of busy seconds only a sample.
+
+        Raises:
+            NodeError: it does not answer, or knows no such page.
+        """
+        return self._decoded("/reels?minute=1", Reels)
 
     def metrics(self) -> str:
-        """Fetch the metrics in the Prometheus text format."""
-        return escape_control_chars(self.get("/metrics").decode(errors="replace"), keep="\n")
+        """The metrics in Prometheus' text format.
 
-    def post(self, name: str, body: Mapping[str, Any]) -> Any:
-        """POST `body` to `/admin/<name>` and return the decoded JSON response."""
-        with self.post_streaming(name, body) as response:
-            return escape_strings(json.loads(response.read(RESPONSE_BYTES_MAX) or b"{}"))
-
-    @contextmanager
-    def post_streaming(self, name: str, body: Mapping[str, Any]) -> Iterator[http.client.HTTPResponse]:
-        """POST `body` to `/admin/<name>` and yield the response for incremental reading.
-
-        Any `OSError` that escapes the `with` block is reported as a network failure, so the caller must handle disk
-        errors inside the block.
+        Raises:
+            NodeError: it does not answer.
         """
-        with self._request("POST", f"/admin/{name}", msgspec.json.encode(body)) as response:
-            yield response
+        return visible(self.page("/metrics").decode(errors="replace"), keep="\n")
 
-    def _get_json(self, path: str, response_type: type[Value]) -> Value:
-        try:
-            return msgspec.convert(escape_strings(msgspec.json.decode(self.get(path))), response_type)
-        except msgspec.DecodeError as error:
-            raise NodeError(f"invalid response from {self.address}: {error}") from error
+    def order(self, name: str, body: Mapping[str, Any]) -> Any:
+        """POST /admin/<name>. Returns what the node says.
 
-    def get(self, path: str) -> bytes:
-        """GET `path` and return the raw response body."""
-        with self._request("GET", path) as response:
-            return response.read(RESPONSE_BYTES_MAX)
+        Raises:
+            NodeError: the node does not answer or refuses.
+        """
+        with self.long_order(name, body) as answer:
+            return all_visible(json.loads(answer.read(ANSWER_BYTES_MAX) or b"{}"))
 
     @contextmanager
-    def _request(self, method: str, path: str, body: bytes | None = None) -> Iterator[http.client.HTTPResponse]:
-        """Send a request and yield a successful response, converting failures to `NodeError`."""
-        address = self.address
-        if address is None:
-            raise NodeUnreachableError(f"node {self.node} has no http address configured")
+    def long_order(self, name: str, body: Mapping[str, Any]) -> Iterator[http.client.HTTPResponse]:
+        """The same, with an answer that may be long, to be read bit by bit. An error of the disk that it is written to
+        must not leave the `with` block: it would be taken for one of the network.
+
+        Raises:
+            NodeError: as `order`, also while the answer is read.
+        """
+        with self._answer("POST", f"/admin/{name}", msgspec.json.encode(body)) as answer:
+            yield answer
+
+    def _decoded(self, path: str, kind: type[Value]) -> Value:
+        try:
+            return msgspec.convert(all_visible(msgspec.json.decode(self.page(path))), kind)
+        except msgspec.DecodeError as error:
+            raise NodeError(f"{self.address} does not answer like a node: {error}") from error
+
+    def page(self, path: str) -> bytes:
+        """A page as it is.
+
+        Raises:
+            NodeError: the node does not answer or refuses.
+        """
+        with self._answer("GET", path) as answer:
+            return answer.read(ANSWER_BYTES_MAX)
+
+    @contextmanager
+    def _answer(self, method: str, path: str, body: bytes | None = None) -> Iterator[http.client.HTTPResponse]:
+        """An answer with success, to be read."""
+        where = self.address
+        if where is None:
+            raise NodeUnreachable(f"the configuration gives node {self.node} no http address")
         headers = {"Content-Type": "application/json"} if body else {}
         if isinstance(self._identity, Identity) and self._identity.token:
             headers["Authorization"] = f"Bearer {self._identity.token}"
-        connection = http.client.HTTPConnection(address.host, address.port, timeout=self.timeout_s)
+        connection = http.client.HTTPConnection(where.host, where.port, timeout=self.timeout_s)
         try:
-            connection.sock = self._connect(address)
+            connection.sock = self._connected(where)
             connection.request(method, path, body, headers)
-            response = connection.getresponse()
-            if response.status >= 300:
-                message = response.read(2000).decode(errors="replace").strip() or response.reason
-                raise NodeRejectedError(message, response.status)
-            yield response
+            answer = connection.getresponse()
+            if answer.status >= 300:
+                text = answer.read(2000).decode(errors="replace").strip() or answer.reason
+                raise NodeRefused(text, answer.status)
+            yield answer
         except TimeoutError as error:
-            raise NodeUnreachableError(f"{address}: timed out after {self.timeout_s:g} s") from error
+            raise NodeUnreachable(f"{where} has not answered for {self.timeout_s:g} s") from error
         except ConnectionRefusedError as error:
-            raise NodeNotListeningError(f"{address}: connection refused") from error
+            raise NobodyListens(f"{where}: nobody listens there") from error
         except ssl.SSLError as error:
-            raise NodeUnreachableError(f"{address}: {describe_tls_error(error)}") from error
-        except AuthenticationError as error:
-            raise NodeUnreachableError(f"{address}: {error}") from error
+            raise NodeUnreachable(f"{where}: {why_not(error)}") from error
+        except Stranger as error:
+            raise NodeUnreachable(f"{where}: {error}") from error
         except (OSError, http.client.HTTPException) as error:
             reason = getattr(error, "strerror", None) or str(error) or type(error).__name__
-            raise NodeUnreachableError(f"{address}: {reason}") from error
+            raise NodeUnreachable(f"{where}: {reason}") from error
         finally:
             connection.close()
 
-    def _connect(self, address: Address) -> socket.socket:
-        """Connect to the node and, if TLS is enabled, verify its certificate."""
+    def _connected(self, where: Address) -> socket.socket:
+        """A connection to the node, encrypted if the cluster's are."""
         if isinstance(self._identity, IdentityError):
             raise NodeError(str(self._identity))
-        connection = connect(address, self.timeout_s)
+        connection = connect(where, self.timeout_s)
         if self._identity is None:
             return connection
-        credentials = self._identity.credentials
-        tls_socket = credentials.client_context.wrap_socket(connection)
+        papers = self._identity.papers
+        encrypted = papers.dials.wrap_socket(connection)
         try:
-            credentials.verify_node(tls_socket.getpeercert() or {}, self.node)
-        except AuthenticationError:
-            tls_socket.close()
+            papers.recognise_node(encrypted.getpeercert() or {}, self.node)
+        except Stranger:
+            encrypted.close()
             raise
-        return tls_socket
+        return encrypted
 
 
-def load_caller_identity(config: Config) -> Identity | IdentityError | None:
-    """Return the current user's TLS identity, the error from loading it, or None if TLS is disabled."""
+def who_asks(config: Config) -> Identity | IdentityError | None:
+    """The identity of this account, or why it has none; None: the cluster speaks clear text."""
     try:
-        return load_client_identity(config.cert_dir) if config.tls_enabled else None
+        return my_identity(config.certs) if config.is_encrypted else None
     except IdentityError as error:
         return error
 
 
-def make_admin_clients(
-    config: Config, timeout_s: float = TIMEOUT_S, identity: Identity | None = None
-) -> dict[NodeId, AdminClient]:
-    """Create a client for each configured node. `identity` defaults to the current user's."""
-    caller = identity or load_caller_identity(config)
-    return {node.id: AdminClient(node.id, node.http, timeout_s, caller) for node in config.nodes}
+def apis_of(config: Config, timeout_s: float = TIMEOUT_S, identity: Identity | None = None) -> dict[NodeId, NodeApi]:
+    """The pages of all nodes. `identity`: by default that of this account."""
+    who = identity or who_asks(config)
+    return {node.id: NodeApi(node.id, node.http, timeout_s, who) for node in config.nodes}
 
 
-def query_all(apis: Iterable[AdminClient], query: Callable[[AdminClient], Value]) -> dict[NodeId, Value | NodeError]:
-    """Run `query` against all nodes concurrently and return each node's result or error."""
-    clients = list(apis)
+def ask_all(apis: Iterable[NodeApi], question: Callable[[NodeApi], Value]) -> dict[NodeId, Value | NodeError]:
+    """Ask all nodes at once: one that is frozen makes nobody wait longer than its timeout."""
+    asked = list(apis)
 
-    def query_node(api: AdminClient) -> Value | NodeError:
+    def ask(api: NodeApi) -> Value | NodeError:
         try:
-            return query(api)
+            return question(api)
         except NodeError as error:
             return error
 
-    if not clients:
+    if not asked:
         return {}
-    with ThreadPoolExecutor(len(clients), "admin-query") as pool:
-        return dict(zip([api.node for api in clients], pool.map(query_node, clients), strict=True))
+    with ThreadPoolExecutor(len(asked), "ask") as pool:
+        return dict(zip([api.node for api in asked], pool.map(ask, asked), strict=True))
 
 
-def fetch_statuses(apis: Mapping[NodeId, AdminClient]) -> dict[NodeId, NodeStatus | NodeError]:
-    """Return each node's status, or the error from fetching it."""
-    return query_all(apis.values(), AdminClient.status)
+def all_statuses(apis: Mapping[NodeId, NodeApi]) -> dict[NodeId, NodeStatus | NodeError]:
+    """What every node says of itself, or why it does not."""
+    return ask_all(apis.values(), NodeApi.status)
 
 
-def find_leader(statuses: Iterable[NodeStatus | NodeError]) -> NodeId | None:
-    """Return the node that claims leadership in the highest round, or None if no node claims it."""
-    leaders = [status for status in statuses if isinstance(status, NodeStatus) and status.role == "leader"]
-    return NodeId(max(leaders, key=lambda status: status.round).node) if leaders else None
+def who_leads(statuses: Iterable[NodeStatus | NodeError]) -> NodeId | None:
+    """The node that leads by its own word; the one with the highest round, should two say so; None: nobody."""
+    leading = [status for status in statuses if isinstance(status, NodeStatus) and status.role == "leader"]
+    return NodeId(max(leading, key=lambda status: status.round).node) if leading else None

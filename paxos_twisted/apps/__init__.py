@@ -1,1 +1,1 @@
-"""Applications: deterministic state machines that apply decided commands, independent of the consensus engine."""
+"""The applications: deterministic state machines that execute decided commands and know no engine."""

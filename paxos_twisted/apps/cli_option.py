@@ -1,22 +1,22 @@
-"""The `--application` option shared by the programs that create clusters."""
+"""`--application`, as all programs take it that make a cluster."""
 
 from typing import Any
 
 import click
 
-from paxos_twisted.apps.registry import APPLICATIONS, find_application
+from paxos_twisted.apps.registry import APPLICATIONS, find
 
 
 class ApplicationType(click.Choice[str]):
-    """A Click parameter type for an application name or path."""
+    """The name of an application. One that does not lie here is loaded."""
 
     def __init__(self) -> None:
         super().__init__(list(APPLICATIONS))
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        """Return the application's name, importing the application if it is not built in."""
+        """See `find`."""
         try:
-            app = find_application(value)
+            app = find(value)
         except ValueError as error:
             self.fail(str(error), param, ctx)
         return super().convert(value, param, ctx) if app is None else app.name
@@ -27,5 +27,5 @@ application_option = click.option(
     type=ApplicationType(),
     default="bank",
     show_default=True,
-    help="Application to run, or the path to a custom one, such as counter.py.",
+    help="What the nodes run; also the path of your own: counter.py.",
 )

@@ -1,1 +1,1 @@
-"""The `paxosctl` cluster administration tool."""
+"""paxosctl: look at a cluster, check it and break it on purpose."""

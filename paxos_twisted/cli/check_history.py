@@ -1,4 +1,4 @@
-"""`paxosctl check-history`: check recorded client histories for linearizability."""
+"""`paxosctl check-history`: read history files, judge them, say so."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -8,9 +8,9 @@ import click
 import msgspec
 
 from paxos_twisted.apps.cli_option import ApplicationType
-from paxos_twisted.apps.model import CheckerModel, Op, Result
+from paxos_twisted.apps.model import Op, Result, Rules
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted.checker.exactly_once import check_results
+from paxos_twisted.checker.exactly_once import check_answers
 from paxos_twisted.checker.explain import explain
 from paxos_twisted.checker.history import LINE_BYTES_MAX, History, HistoryError, read_history
 from paxos_twisted.checker.linearizability import BUDGET_STEPS, check_linearizable
@@ -18,72 +18,71 @@ from paxos_twisted.checker.verdict import Outcome, Verdict
 
 EXIT_CODES = {Outcome.OK: 0, Outcome.VIOLATION: 3, Outcome.UNKNOWN: 4}
 
-INITIAL_STATE_HINT = "the history is linearizable if the cluster was not initially empty; try --initial-state any"
+USED_BEFORE = "nothing is wrong if the cluster was in use before the history began: check it with --start any"
 
 
 class CheckedHistory(NamedTuple):
-    """A verdict with the history and model that produced it."""
+    """A verdict and what it is about."""
 
     verdict: Verdict[Any, Any]
     history: History[Any, Any]
-    model: CheckerModel[Any, Any]
+    model: Rules[Any, Any]
 
-    def explanation(self) -> list[str]:
-        """Return lines of text that explain the verdict, if it needs explaining."""
+    def lines(self) -> list[str]:
+        """The explanation in words; empty when there is nothing to explain."""
         return explain(self.verdict, self.history, self.model)
 
 
 def check_history(
-    paths: Sequence[Path | str], model_name: str = "bank", max_steps: int = BUDGET_STEPS, *, fresh: bool = True
+    paths: Sequence[Path | str], model_name: str = "bank", budget: int = BUDGET_STEPS, *, fresh: bool = True
 ) -> Verdict[Any, Any]:
-    """Check the combined history in `paths`.
+    """Judge the history that these files hold together.
 
     Raises:
-        HistoryError: A file is malformed or the model is unknown.
-        OSError: A file cannot be read.
+        HistoryError: a file is malformed, or there is no such model.
+        OSError: a file cannot be read.
     """
-    return check_files(paths, model_name, max_steps, fresh=fresh).verdict
+    return check_files(paths, model_name, budget, fresh=fresh).verdict
 
 
 def check_files(
-    paths: Sequence[Path | str], model_name: str = "bank", max_steps: int = BUDGET_STEPS, *, fresh: bool = True
+    paths: Sequence[Path | str], model_name: str = "bank", budget: int = BUDGET_STEPS, *, fresh: bool = True
 ) -> CheckedHistory:
-    """Check the combined history in `paths`, keeping the context needed to explain the verdict."""
+    """Like `check_history`, with what is needed to explain the verdict."""
     if model_name not in APPLICATIONS:
-        raise HistoryError(f"unknown model {model_name!r}; expected one of {', '.join(sorted(APPLICATIONS))}")
-    model = APPLICATIONS[model_name].make_model(fresh=fresh)
+        raise HistoryError(f"there is no model {model_name!r}; there are {', '.join(sorted(APPLICATIONS))}")
+    model = APPLICATIONS[model_name].rules(fresh=fresh)
     history = read_history(paths, model)
-    return CheckedHistory(check_loaded_history(model, history, max_steps), history, model)
+    return CheckedHistory(check_recorded(model, history, budget), history, model)
 
 
-def detect_model(paths: Sequence[Path | str]) -> str:
-    """Detect the application from the first operation in the history files.
-
-    Falls back to "bank" if no file starts with a valid line, leaving the history reader to report the error.
+def model_of(paths: Sequence[Path | str]) -> str:
+    """The application whose clients wrote these files, by the first operation. A file without a readable one is the
+    bank's: whoever reads it will say what is wrong.
 
     Raises:
-        HistoryError: No model recognizes the operation.
-        OSError: A file cannot be read.
+        HistoryError: no model knows that operation.
+        OSError: a file cannot be read.
     """
     for path in paths:
         with Path(path).open("rb") as file:
             line = file.readline(LINE_BYTES_MAX)
         try:
-            op = bytes(_decode_first_line(line).op)
+            op = bytes(_read_first(line).op)
         except (msgspec.DecodeError, UnicodeDecodeError):
             continue
-        type_hint = ""
+        nearly = ""
         for name, app in APPLICATIONS.items():
             try:
-                app.make_model().decode_op(op)
+                app.rules().read_op(op)
             except msgspec.DecodeError as error:
-                if str(error).startswith("Expected"):  # The operation exists, but a field has the wrong type.
-                    type_hint = f" ({name}: {error})"
+                if str(error).startswith("Expected"):  # it has such an operation, with values of other types
+                    nearly = f" ({name}: {error})"
                 continue
             return name
         raise HistoryError(
-            f"{path}:1: no model recognizes the operation {op[:200].decode()}{type_hint}; tried "
-            f"{', '.join(APPLICATIONS)}. For a custom application, pass --model FILE.py"
+            f"{path}:1: no model knows the operation {op[:200].decode()}{nearly}; there are {', '.join(APPLICATIONS)}"
+            ". For an application of your own, say --model FILE.py"
         )
     return "bank"
 
@@ -92,15 +91,15 @@ class _FirstLine(msgspec.Struct):
     op: msgspec.Raw
 
 
-_decode_first_line = msgspec.json.Decoder(_FirstLine).decode
+_read_first = msgspec.json.Decoder(_FirstLine).decode
 
 
-def check_loaded_history(
-    model: CheckerModel[Op, Result], history: History[Op, Result], max_steps: int = BUDGET_STEPS
+def check_recorded(
+    model: Rules[Op, Result], history: History[Op, Result], budget: int = BUDGET_STEPS
 ) -> Verdict[Op, Result]:
-    """Check that an in-memory history is linearizable and that each reply is valid for its request."""
-    findings = tuple(check_results(history.operations, model))
-    verdict = check_linearizable(model, history, max_steps)
+    """Judge a history in memory: linearizability, and whether each answer fits its request."""
+    findings = tuple(check_answers(history.operations, model))
+    verdict = check_linearizable(model, history, budget)
     if findings:
         verdict = verdict._replace(findings=findings)
         if verdict.outcome is not Outcome.VIOLATION:
@@ -114,56 +113,51 @@ def check_loaded_history(
     "--model",
     "model_name",
     type=ApplicationType(),
-    help="Application model. Default: detected from the first line.",
+    help="The application of the cluster. Default: that of the first line.",
 )
 @click.option(
-    "--max-steps",
+    "--budget",
     type=click.IntRange(1),
     default=BUDGET_STEPS,
     show_default=True,
-    help="Search step limit. If it is reached, the verdict is unknown.",
+    help="Steps of the search. Then the verdict is unknown.",
 )
 @click.option(
-    "--initial-state",
+    "--start",
     type=click.Choice(["empty", "any"]),
     default="empty",
     show_default=True,
-    help="State at the start of the history. Use any if the cluster already had data.",
+    help="The state at the beginning: empty, or any (the cluster was in use before).",
 )
 @click.option("--output", type=click.Choice(["table", "json"]), default="table", show_default=True)
-@click.option("--json", "output", flag_value="json", help="Shorthand for --output json.")
+@click.option("--json", "output", flag_value="json", help="The same as --output json.")
 @click.pass_context
 def check_history_command(
-    context: click.Context,
-    files: tuple[Path, ...],
-    model_name: str | None,
-    max_steps: int,
-    initial_state: str,
-    output: str,
+    context: click.Context, files: tuple[Path, ...], model_name: str | None, budget: int, start: str, output: str
 ) -> None:
     """Check that a history is linearizable.
 
-    FILES are client histories recorded with --history, all on the same host. See docs/linearizability.md.
+    FILES are histories of clients (--history), all recorded on one host. See docs/linearizability.md.
 
     \b
-    Exit codes: 0 ok, 2 invalid arguments or file, 3 violation, 4 unknown.
-    """  # noqa: D301 - Click interprets \b
+    Exit codes: 0 ok, 3 violation, 4 unknown, 2 wrong arguments or file.
+    """
     try:
-        model_name = model_name or detect_model(files)
-        checked = check_files(files, model_name, max_steps, fresh=initial_state == "empty")
+        model_name = model_name or model_of(files)
+        checked = check_files(files, model_name, budget, fresh=start == "empty")
         if (
-            initial_state == "empty"
+            start == "empty"
             and checked.verdict.outcome is Outcome.VIOLATION
-            and check_history(files, model_name, max_steps, fresh=False).outcome is Outcome.OK
+            and check_history(files, model_name, budget, fresh=False).outcome is Outcome.OK
         ):
-            checked.history.warnings.append(INITIAL_STATE_HINT)
+            checked.history.notes.append(USED_BEFORE)
     except (HistoryError, OSError) as error:
         raise click.UsageError(str(error)) from error
-    click.echo(_format_json(checked) if output == "json" else _format_table(checked))
+    click.echo(_json(checked) if output == "json" else _table(checked))
     context.exit(EXIT_CODES[checked.verdict.outcome])
 
 
-def _format_table(checked: CheckedHistory) -> str:
+def _table(checked: CheckedHistory) -> str:
     verdict, history = checked.verdict, checked.history
     rows = [
         ("verdict", verdict.outcome.value),
@@ -173,14 +167,14 @@ def _format_table(checked: CheckedHistory) -> str:
         ("unknown", str(history.count("unknown") + history.count("open"))),
         ("clients", str(len({operation.client for operation in history.operations}))),
         ("steps", f"{verdict.steps} ({verdict.stage})"),
-        *(("note", note) for note in history.warnings),
+        *(("note", note) for note in history.notes),
     ]
     lines = [f"{name:<12}{value}" for name, value in rows]
-    explanation = checked.explanation()
+    explanation = checked.lines()
     return "\n".join([*lines, "", *explanation] if explanation else lines)
 
 
-def _format_json(checked: CheckedHistory) -> str:
+def _json(checked: CheckedHistory) -> str:
     verdict, history = checked.verdict, checked.history
     violation = verdict.violation
     report = {
@@ -193,7 +187,7 @@ def _format_json(checked: CheckedHistory) -> str:
         "unknown": history.count("unknown") + history.count("open"),
         "clients": len({operation.client for operation in history.operations}),
         "findings": list(verdict.findings),
-        "notes": history.warnings,
+        "notes": history.notes,
         "violation": None
         if violation is None or verdict.outcome is not Outcome.VIOLATION
         else {
@@ -202,6 +196,6 @@ def _format_json(checked: CheckedHistory) -> str:
             "keys": list(violation.keys),
             "line": violation.operation.end_line or None,
         },
-        "explanation": checked.explanation(),
+        "explanation": checked.lines(),
     }
     return msgspec.json.format(msgspec.json.encode(report), indent=2).decode()

@@ -1,24 +1,25 @@
-"""Basic types and sentinel values shared by all layers."""
+"""The few words that every layer shares."""
 
 from typing import NewType
 
 NodeId = NewType("NodeId", int)
-"""ID of a replica, from 1 to `NODE_ID_MAX`."""
+"""A replica of the cluster, 1..NODE_ID_MAX."""
 
 ClientId = NewType("ClientId", int)
-"""Random, never reused ID of a client session. It also encodes the session's user ID."""
+"""A client session: random, unique for ever, and one of its user (`paxos_twisted.statemachine.users`). A restarted
+client takes a new one."""
 
 Slot = int
-"""Zero-based position in the log [Paxos Made Simple, section 3]."""
+"""Position in the log, from 0. [Paxos Made Simple, section 3]"""
 
 Round = int
-"""Totally ordered round number. Each round belongs to one proposer [Paxos Made Simple, section 2.2]."""
+"""Totally ordered; each round belongs to one proposer. [Paxos Made Simple, section 2.2]"""
 
 NO_ROUND: Round = -1
-"""Sentinel that is lower than every valid round."""
+"""Lower than every real round."""
 
 NO_SLOT: Slot = -1
-"""Sentinel that precedes every slot: the `adu` of an empty log."""
+"""`adu` of a log in which nothing is decided."""
 
 NO_NODE = NodeId(-1)
-"""Sentinel for the absence of a node, such as an unknown leader."""
+"""Stands for "nobody", e.g. when no leader is known."""

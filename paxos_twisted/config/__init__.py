@@ -1,1 +1,1 @@
-"""Discovery, parsing and validation of the cluster configuration."""
+"""The configuration of a cluster: its file, its checks, and where programs look for it."""

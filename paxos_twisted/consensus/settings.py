@@ -1,4 +1,4 @@
-"""Settings common to all engines."""
+"""What all engines are told by the cluster configuration. All times are milliseconds."""
 
 import msgspec
 
@@ -6,30 +6,28 @@ from paxos_twisted.common.limits import LIMITS, Limits
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """Engine settings, which must be identical on all nodes."""
+    """The same on all nodes."""
 
     alpha: int = 16_384
-    """Maximum number of in-flight slots after `adu`. A value of 1 disables pipelining, as in the course lab."""
+    """Slots that may be open above `adu`. 1 is the lab's rule: one slot at a time."""
     policy: str = "sticky"
-    """The leader election policy: "sticky", or "monarchical" (the highest unsuspected ID leads)."""
+    """Leader detector: sticky (default) or lab (highest unsuspected id)."""
     heartbeat_ms: int = 100
-    """Interval between heartbeat requests."""
+    """Time between heartbeat requests."""
     delay_ms: int = 800
-    """Time without a reply after which the failure detector suspects a node."""
+    """A node not heard of for this long is suspected."""
     delta_ms: int = 200
-    """Amount by which the failure detector's timeout grows after each false suspicion."""
+    """The delay grows by this after each false suspicion."""
     phase1_ms: int = 250
-    """Base timeout for phase 1. Retries use backoff and jitter."""
+    """A prepare without a quorum by then is given up; with back-off and jitter."""
     phase2_ms: int = 250
-    """Base timeout after which an undecided Accept is retransmitted. Retries use backoff."""
+    """An accept without a decision by then is sent again, unchanged; with back-off."""
     catch_up_ms: int = 100
-    """Time without progress after which a lagging node requests slots from a peer."""
+    """A node that is behind and has not come forward for this long asks a peer."""
     disk_slow_ms: int = 1000
-    """Age of the oldest pending write at which a leader considers its disk slow and may step down."""
+    """A leader whose oldest unfinished write is older than this gives up leadership."""
     thrifty: bool = True
-    """Whether, under load, Accepts go to a quorum first and to the other peers slightly later.
-
-    The monarchical policy ignores this setting. See `paxos_twisted.consensus.multipaxos.thrifty`.
-    """
+    """Under load Accepts go to a quorum first, and to the others a little later: `consensus/multipaxos/thrifty.py`.
+    With policy `lab` everybody is asked at once, whatever stands here."""
     limits: Limits = LIMITS
-    """Size limits. They are not configurable, but the simulator reduces them."""
+    """Smaller in simulations. The configuration does not know them."""

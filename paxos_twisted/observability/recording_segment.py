@@ -1,54 +1,50 @@
-"""The format in which `paxos_twisted.server.flight_recorder` exports recent messages, events and requests."""
+"""What a node tells of its last messages, events and calls: the film of one node, see
+`paxos_twisted.server.flight_recorder`."""
 
 import msgspec
 
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.observability.message_metadata import MessageKind
-from paxos_twisted.observability.recording import RecordedEvent
+from paxos_twisted.observability.message_metadata import Kind
+from paxos_twisted.observability.recording import Event
 
 
-class RecordingSegment(msgspec.Struct, frozen=True):
-    """The activity of one node during an interval.
-
-    Times are in microseconds. `start` and `end` are Unix times; all others are relative to `start`.
-    """
+class Reel(msgspec.Struct, frozen=True):
+    """What a node has noted in a while. Times are microseconds: of `start` and `end` since 1970, of all others since
+    `start`."""
 
     node: int
     start: int
     end: int
-    kinds: list[MessageKind]
+    kinds: list[Kind]
     messages: list[tuple[int | str | tuple[NodeId, ...], ...]]
-    """Rows of (time, receivers or sender, index into `kinds`), followed by that kind's fields."""
+    """(time, receivers or sender, index of the kind, then its numbers)."""
     roles: list[tuple[int, str, int, int]]
-    """Rows of (time, role, leader, round): the state at `start`, then each change."""
+    """(time, role, leader, round): how it was at `start`, and each change."""
     decided: list[tuple[int, int]]
-    """Rows of (time, adu), one for each advance of the decided prefix."""
-    events: list[RecordedEvent]
+    """(time, adu), whenever it had grown."""
+    events: list[Event]
     calls: list[tuple[int, str, int, int | None]]
-    """Rows of (time, client, seq, slot) for a sample of clients.
-
-    The slot is None for a request and set for a reply, where `NO_SLOT` means that the request bypassed the log. A seq
-    of -1 marks a new connection.
-    """
+    """(time, client, seq, slot), of some clients. Without a slot: they ask. With one: they are answered, and NO_SLOT
+    means that it took none. Seq -1: they have only connected."""
     waiting: list[str]
-    """The sampled clients that are connected to this node and awaiting a reply."""
-    replies: int
-    """Total replies sent to clients since the node started."""
+    """Those of them that are connected here and wait."""
+    answers: int
+    """That clients have got here since the node was started."""
     clients: int
-    """The number of connected clients."""
+    """That are connected here."""
     gaps: list[tuple[int, int]] = []
-    """In a downsampled recording, the (start, end) intervals whose messages and fast requests are omitted."""
+    """(from, to): only in a sample. Messages and quick calls of these times are left out."""
 
 
-class RecordingUpdate(msgspec.Struct, frozen=True):
-    """A flight recorder's response to a poll."""
+class Reels(msgspec.Struct, frozen=True):
+    """What GET /reels answers."""
 
     now: int
-    """The node's current Unix time, in microseconds."""
-    complete_until: int
-    """The Unix time, in microseconds, up to which all activity has been reported."""
-    segments: list[RecordingSegment]
-    fault: str = ""
-    """The message fault injected on this node, or "". See `paxos_twisted.admin.ui_actions`."""
-    event_history: list[RecordedEvent] = []
-    """All events that the node retains, with Unix timestamps in microseconds."""
+    """Microseconds since 1970."""
+    told: int
+    """Everything before is told."""
+    reels: list[Reel]
+    trouble: str = ""
+    """What was done to the messages of this node: see `paxos_twisted.admin.ui_actions`."""
+    story: list[Event] = []
+    """All events that the node remembers, with dates: microseconds since 1970."""

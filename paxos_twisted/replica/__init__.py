@@ -1,1 +1,1 @@
-"""The I/O-free core of a node: the driver that connects an engine to the state machine, and its helpers."""
+"""One member of a cluster without sockets, files and clocks: the driver of an engine, and its helpers."""

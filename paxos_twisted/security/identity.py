@@ -1,12 +1,14 @@
-"""Loading of TLS credentials, and verification of certificates signed by the cluster's CA.
+"""Who we are to others, and whom we believe: certificates that the cluster's own authority has signed.
 
-A certificate identifies its subject by one SPIFFE URI. Host names are ignored, so a node can change its address::
+A certificate names its owner by one URI, as SPIFFE writes it. Nothing else in it is read, least of all the names of
+hosts: a node may move to another address.
 
     spiffe://local-3f9ab2c41d07e58a/node/3      node 3 of that cluster
     spiffe://local-3f9ab2c41d07e58a/user/ann    a person or a program
 
-An identity consists of NAME.crt, NAME.key and ca.crt in the `certs` directory next to cluster.yml. A user may instead
-have a one-line NAME.token, which `paxos_twisted.server.clients.authentication` verifies.
+An identity is three files in one folder, `certs` beside cluster.yml: NAME.crt, NAME.key, and ca.crt with whom to trust.
+Users may have a token instead: NAME.token, one line. `paxos_twisted.server.clients.authentication` knows what it is
+worth.
 """
 
 import math
@@ -19,284 +21,265 @@ from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from paxos_twisted.common.principal import NODE, OPERATOR, RENEW_HINT, USER, AuthenticationError, Principal
-from paxos_twisted.common.sanitize import escape_control_chars
+from paxos_twisted.common.principal import NODE, OPERATOR, RENEW, USER, Stranger, Who
+from paxos_twisted.common.sanitize import visible
 
-CERT_DIR_NAME: Final = "certs"
-"""Name of the certificate directory next to cluster.yml."""
+FOLDER: Final = "certs"
+"""Beside cluster.yml."""
 
-CA_NAME: Final = "ca"
+AUTHORITY: Final = "ca"
 
-PROMETHEUS_USER: Final = "prometheus"
-"""Built-in monitoring user. It needs no user table entry, so monitoring also works without a quorum."""
+PROMETHEUS: Final = "prometheus"
+"""May see the pages of nodes without having been let in: they are needed most when the cluster can decide nothing."""
 
 
-USER_NAME_PATTERN: Final = re.compile(rf"(?!{CA_NAME}$|{NODE}-)[a-z0-9][a-z0-9._-]{{0,62}}")
-"""Pattern of valid user names. It excludes names that would collide with CA or node files."""
+USERS: Final = re.compile(rf"(?!{AUTHORITY}$|{NODE}-)[a-z0-9][a-z0-9._-]{{0,62}}")
+"""What a user can be called. His files stand beside those of the authority and the nodes."""
 
 NO_CHECK_TIME: Final = ssl.VerifyFlags(0x200000)
-"""X509_V_FLAG_NO_CHECK_TIME. Expiry is checked by `Credentials.verify`, which gives nodes a grace period."""
+"""X509_V_FLAG_NO_CHECK_TIME: we look at dates ourselves, as a node's may be over."""
 
-SERIAL_RANDOM_BITS: Final = 64
-"""Number of random low bits in a certificate's serial number.
+SERIAL_BITS: Final = 64
+"""Random bits of a certificate's serial number. Before them stands when it was issued, in milliseconds since 1970: so
+"all that were issued before" can be taken back, and no node has to keep a list."""
 
-The high bits are the issue time in Unix milliseconds. This allows revoking all certificates issued before a given time
-without keeping a revocation list.
-"""
+DATES: Final = f"{AUTHORITY}.dates"
+"""The file with a line for each certificate that was made: its name and that date, be it right or wrong."""
 
-ISSUE_LOG_FILE: Final = f"{CA_NAME}.dates"
-"""File that records the name and issue time of each certificate, one per line."""
-
-REVOCATION_FILE: Final = f"{CA_NAME}.revoked"
-"""Optional file that lists the nodes with revoked certificates, one per line, such as "node-4"."""
+REVOKED: Final = f"{AUTHORITY}.revoked"
+"""The file with a line for each node whose certificate was taken back, such as "node-4". There may be none."""
 
 DAY_S: Final = 86_400
 NODE_GRACE_S: Final = 30 * DAY_S
-"""Time for which an expired node certificate is still accepted, so that expiry causes no sudden outage."""
+"""So long after its end a node's certificate is accepted: a date alone must not end a cluster."""
 
-TOKEN_SUFFIX: Final = ".token"
+TOKEN: Final = ".token"
+"""What the name of a file with a token ends with."""
 
-EXPIRY_WARNING_S: Final = 30 * DAY_S
-"""Remaining validity at which expiry warnings start."""
+WARN_S: Final = 30 * DAY_S
+"""So long before its end the owner of a certificate is told."""
 
-RELOAD_INTERVAL_S: Final = 10.0
-"""Minimum interval between checks for changed credential files. Checks happen when credentials are used."""
+LOOK_S: Final = 10.0
+"""New files are noticed after so long at the latest, by whoever makes or takes a connection."""
 
 
 class IdentityError(ValueError):
-    """A certificate, key or CA is unusable. The message is suitable for end users."""
+    """A certificate, a key or an authority cannot be used. The text is a sentence for people."""
 
 
-ANONYMOUS: Final = Principal("", "client", "without a certificate")
-"""The principal of a TLS client that presents no certificate."""
+GUEST: Final = Who("", "somebody", "without a certificate")
+"""Whoever shows none on an encrypted connection."""
 
 Certificate = Mapping[str, Any]
-"""A decoded certificate, as returned by `ssl.SSLObject.getpeercert`."""
+"""As `ssl.SSLObject.getpeercert` returns it."""
 
 
-class Credentials(NamedTuple):
-    """An immutable, validated set of TLS credentials."""
+class Papers(NamedTuple):
+    """An identity as it stood in its files at one time, tried out."""
 
     file: Path
-    principal: Principal
-    expires_s: float
-    """Expiry time of the certificate in Unix seconds."""
-    client_context: ssl.SSLContext
-    server_context: ssl.SSLContext
-    """Context for inbound connections. Client certificates are optional."""
+    who: Who
+    ends_s: float
+    """When the certificate ends, since 1970."""
+    dials: ssl.SSLContext
+    accepts: ssl.SSLContext
+    """The other side may show a certificate, or be a GUEST."""
     revoked: frozenset[str] = frozenset()
-    """The `Principal.name` of each node whose certificate is revoked."""
+    """Nodes that we do not believe any more, by `Who.name`."""
 
-    def verify(self, certificate: Certificate) -> Principal:
-        """Return the principal of a certificate whose signature TLS has already verified.
-
-        Raises:
-            AuthenticationError: The certificate has expired or identifies no principal of this cluster.
-        """
-        principal = parse_principal(certificate)
-        if principal is None:
-            raise AuthenticationError("the certificate identifies neither a node nor a user")
-        if principal.cluster != self.principal.cluster:
-            raise AuthenticationError(
-                f"the certificate belongs to cluster {escape_control_chars(principal.cluster)}, "
-                f"not to {self.principal.cluster}"
-            )
-        expires_s = parse_expiry(certificate)
-        if time.time() - expires_s > (NODE_GRACE_S if principal.kind == NODE else 0):
-            raise AuthenticationError(
-                f"the certificate of {escape_control_chars(str(principal))} "
-                f"expired on {format_date(expires_s)}; {RENEW_HINT}"
-            )
-        return principal
-
-    def verify_node(self, certificate: Certificate, node: int | None) -> Principal:
-        """Verify that a server's certificate belongs to `node`, or to any node if that is None.
+    def recognise(self, certificate: Certificate) -> Who:
+        """Who has shown this certificate, which an authority that we trust has signed.
 
         Raises:
-            AuthenticationError: The certificate is expired, revoked or belongs to a different principal.
+            Stranger: it names nobody of this cluster, or has ended.
         """
-        principal = self.verify(certificate)
-        if principal.kind != NODE or principal.name != str(node or principal.name):
-            raise AuthenticationError(
-                f"the certificate identifies {escape_control_chars(str(principal))}, "
-                f"not {'a node' if node is None else f'node {node}'}"
-            )
-        if principal.name in self.revoked:
-            raise AuthenticationError(f"the certificate of {principal} has been revoked")
-        return principal
+        who = who_in(certificate)
+        if who is None:
+            raise Stranger("its certificate names neither a node nor a user")
+        if who.cluster != self.who.cluster:
+            raise Stranger(f"it belongs to cluster {visible(who.cluster)}, not to {self.who.cluster}")
+        ends_s = end_of(certificate)
+        if time.time() - ends_s > (NODE_GRACE_S if who.kind == NODE else 0):
+            raise Stranger(f"the certificate of {visible(str(who))} ended on {day(ends_s)}; {RENEW}")
+        return who
+
+    def recognise_node(self, certificate: Certificate, node: int | None) -> Who:
+        """The same of somebody whom we have dialled: `node`, or any node.
+
+        Raises:
+            Stranger: it is another one, or a user, or nobody of this cluster; or its certificate was taken back.
+        """
+        who = self.recognise(certificate)
+        if who.kind != NODE or who.name != str(node or who.name):
+            raise Stranger(f"it is {visible(str(who))}, not {'a node' if node is None else f'node {node}'}")
+        if who.name in self.revoked:
+            raise Stranger(f"it is {who}, whose certificate was taken back")
+        return who
 
     @property
-    def expiry_warning(self) -> str:
-        """A warning if the certificate has expired or expires soon, and otherwise an empty string."""
-        remaining_s = self.expires_s - time.time()
-        if remaining_s > EXPIRY_WARNING_S:
+    def warning(self) -> str:
+        """What its owner should know of its end; empty: nothing yet."""
+        left_s = self.ends_s - time.time()
+        if left_s > WARN_S:
             return ""
-        return (
-            f"{self.file} {'expires' if remaining_s > 0 else 'expired'} on {format_date(self.expires_s)}; {RENEW_HINT}"
-        )
+        return f"{self.file} {'ends' if left_s > 0 else 'ended'} on {day(self.ends_s)}; {RENEW}"
 
 
-ISSUE_HINT: Final = (
-    "run `paxosctl cert issue` on the host that has the CA key, or set `security: plaintext` in "
-    "cluster.yml to disable encryption and access control"
+MAKE: Final = (
+    "where the cluster was made, type: paxosctl certs make. (With security: clear in cluster.yml none are needed; then "
+    "nothing is encrypted, and everybody may do everything)"
 )
 
 
-def parse_principal(certificate: Certificate) -> Principal | None:
-    """Return the principal in a certificate's SPIFFE URI, or None if it has no valid one."""
+def who_in(certificate: Certificate) -> Who | None:
+    """Whom a certificate names; None: nobody whom we could know."""
     uris = [value for kind, value in certificate.get("subjectAltName", ()) if kind == "URI"]
     parts = uris[0].removeprefix("spiffe://").split("/") if len(uris) == 1 else []
     if len(parts) != 3 or parts[1] not in (NODE, USER) or not all(parts):
         return None
-    issued_ms = int(certificate.get("serialNumber", "0"), 16) >> SERIAL_RANDOM_BITS
-    return Principal(parts[0], parts[1], parts[2], issued_ms if issued_ms < 1 << 48 else 0)
+    issued_ms = int(certificate.get("serialNumber", "0"), 16) >> SERIAL_BITS
+    return Who(parts[0], parts[1], parts[2], issued_ms if issued_ms < 1 << 48 else 0)
 
 
-def read_issue_times(directory: Path, name: str) -> list[int]:
-    """Return the recorded issue times of the certificates for `name`, in ascending Unix milliseconds."""
+def dates_of(folder: Path, name: str) -> list[int]:
+    """When certificates of this name were issued, as far as the folder tells; the latest date last."""
     try:
-        text = (directory / ISSUE_LOG_FILE).read_text("ascii", "replace")
+        text = (folder / DATES).read_text("ascii", "replace")
     except OSError:
         return []
     return sorted(map(int, re.findall(rf"^{re.escape(name)} (\d{{1,14}})$", text, re.MULTILINE)))
 
 
-def _read_revoked_nodes(directory: Path) -> frozenset[str]:
-    """Return the node IDs in the directory's revocation file, as strings.
+def _revoked_in(folder: Path) -> frozenset[str]:
+    """The nodes whose certificates were taken back, as far as the folder tells.
 
     Raises:
-        IdentityError: The file exists but is unreadable or malformed.
+        IdentityError: the file is there, and cannot be read or holds something else.
     """
-    file, entry_pattern = directory / REVOCATION_FILE, re.compile(rf"{NODE}-([1-9]\d*)")
+    file, entry = folder / REVOKED, re.compile(rf"{NODE}-([1-9]\d*)")
     try:
         text = file.read_text("ascii", "replace")
     except FileNotFoundError:
         return frozenset()
     except OSError as error:
         raise IdentityError(f"{file} cannot be read: {error.strerror}") from error
-    if entry_pattern.sub("", text).strip():
-        raise IdentityError(f"{file} is malformed: each line must name a node, such as {NODE}-4")
-    return frozenset(entry_pattern.findall(text))
+    if entry.sub("", text).strip():
+        raise IdentityError(f"{file} is damaged: each line must name a node, such as {NODE}-4")
+    return frozenset(entry.findall(text))
 
 
-def parse_expiry(certificate: Certificate) -> float:
-    """Return a certificate's expiry time in Unix seconds."""
+def end_of(certificate: Certificate) -> float:
+    """When it ends, in seconds since 1970."""
     return float(ssl.cert_time_to_seconds(certificate["notAfter"]))
 
 
-def format_date(time_s: float) -> str:
-    """Format a Unix time as a human-readable UTC date."""
+def day(time_s: float) -> str:
+    """A date for people."""
     return time.strftime("%-d %B %Y", time.gmtime(time_s))
 
 
-def describe_tls_error(error: ssl.SSLError) -> str:
-    """Return a human-readable explanation of a failed TLS connection."""
+def why_not(error: ssl.SSLError) -> str:
+    """Why there is no encrypted connection, as a sentence about the other side: "it …"."""
     reason = error.reason or str(error)
     if isinstance(error, ssl.SSLCertVerificationError):
-        return "the remote certificate was signed by a different CA and belongs to another cluster"
+        return "its certificate was signed by another authority than ours: it belongs to another cluster"
     if "UNKNOWN_CA" in reason or ("CERTIFICATE" in reason and "ALERT" in reason):
-        return f"the remote end rejected our certificate ({_format_reason(reason)})"
+        return f"it does not accept our certificate ({_plain(reason)})"
     if reason in ("WRONG_VERSION_NUMBER", "PACKET_LENGTH_TOO_LONG", "RECORD_LAYER_FAILURE", "HTTP_REQUEST"):
-        return "the remote end does not use TLS; it is another program, or its cluster.yml has security: plaintext"
-    return f"the TLS connection failed ({_format_reason(reason)})"
+        return "it does not speak TLS: another program listens there, or its cluster.yml says security: clear"
+    return f"the encrypted connection failed ({_plain(reason)})"
 
 
-def _format_reason(reason: str) -> str:
+def _plain(reason: str) -> str:
     return reason.lower().replace("_", " ")
 
 
 class Identity:
-    """The credentials of a node or user, reloaded when their files change.
-
-    If the new files are invalid, the previous credentials remain in use.
+    """The papers of one node or user. They are read again when their files have changed; if the new ones cannot be
+    used, those before stay, and `on_trouble` is told why. Once a day it is told, too, that their end is near.
 
     Args:
-        file: The certificate, or the CA certificate if `token` is given.
-        on_warning: Receives reload errors, and a daily warning when the certificate is about to expire.
-        token: The authentication token of a user without a certificate.
+        file: the certificate; with a `token` that of the authority.
 
     Raises:
-        IdentityError: The credentials cannot be loaded.
+        IdentityError: they cannot be used now.
     """
 
-    def __init__(self, file: Path, on_warning: Callable[[str], object] = lambda text: None, *, token: str = "") -> None:
+    def __init__(self, file: Path, on_trouble: Callable[[str], object] = lambda text: None, *, token: str = "") -> None:
         self.token = token
-        self.on_warning = on_warning
+        self.on_trouble = on_trouble
         self._file = file
-        self._file_stats = _stat_files(file)
-        self._credentials = load_credentials(file)
-        self._next_check_s = time.monotonic() + RELOAD_INTERVAL_S
-        self._next_warning_s = 0.0
-        self._witnesses: dict[int, str] = {}  # Node -> first node to report its revocation.
+        self._seen = _stamps(file)
+        self._papers = read(file)
+        self._look_at_s = time.monotonic() + LOOK_S
+        self._warn_at_s = 0.0
+        self._witnesses: dict[int, str] = {}  # who was the first to say that a node's certificate was taken back
 
     @property
     def user(self) -> str:
-        """The user name, or "" for a node."""
+        """The name of a user; empty: a node."""
         if self.token:
             return self.token.partition(":")[0]
-        principal = self.credentials.principal
-        return principal.name if principal.kind == USER else ""
+        who = self.papers.who
+        return who.name if who.kind == USER else ""
 
     @property
-    def credentials(self) -> Credentials:
-        """The current credentials, reloaded first if a periodic check finds that the files have changed."""
-        if time.monotonic() >= self._next_check_s:
-            self._next_check_s = time.monotonic() + RELOAD_INTERVAL_S
-            file_stats = _stat_files(self._file)
-            if file_stats != self._file_stats:
-                self._file_stats = file_stats
+    def papers(self) -> Papers:
+        """As they are now."""
+        if time.monotonic() >= self._look_at_s:
+            self._look_at_s = time.monotonic() + LOOK_S
+            stamps = _stamps(self._file)
+            if stamps != self._seen:
+                self._seen = stamps
                 try:
-                    self._credentials = _reload_credentials(self._credentials)
+                    self._papers = _successor(self._papers)
                 except IdentityError as error:
-                    self.on_warning(f"ignoring new certificates: {error}")
-            if time.monotonic() >= self._next_warning_s and (warning := self._credentials.expiry_warning):
-                self._next_warning_s = time.monotonic() + DAY_S
-                self.on_warning(warning)
-        return self._credentials
+                    self.on_trouble(f"new certificates are not used: {error}")
+            if time.monotonic() >= self._warn_at_s and (warning := self._papers.warning):
+                self._warn_at_s = time.monotonic() + DAY_S
+                self.on_trouble(warning)
+        return self._papers
 
     def revoke(self, nodes: Iterable[int], witness: str) -> None:
-        """Record that the node `witness` reports the certificates of `nodes` as revoked.
-
-        A revocation takes effect only when two different nodes have reported it. Otherwise, an attacker with one stolen
-        key could make a client distrust the legitimate nodes.
-        """
+        """The node `witness` says that the certificates of these were taken back. We believe what two nodes have said:
+        one may be the thief, who wants us to leave the true ones."""
         confirmed = {str(node) for node in nodes if self._witnesses.setdefault(node, witness) != witness}
-        self._credentials = self._credentials._replace(revoked=self._credentials.revoked | confirmed)
+        self._papers = self._papers._replace(revoked=self._papers.revoked | confirmed)
 
 
-def _reload_credentials(old: Credentials) -> Credentials:
-    """Reload the credentials, rejecting a different principal or an expired certificate that ends earlier."""
-    new = load_credentials(old.file)
-    if str(new.principal) != str(old.principal):
-        raise IdentityError(f"{new.file} identifies {escape_control_chars(str(new.principal))}, not {old.principal}")
-    if new.expires_s < min(old.expires_s, time.time()):
-        raise IdentityError(new.expiry_warning)
+def _successor(old: Papers) -> Papers:
+    """What stands in the same files now, unless others would refuse it in place of the old one."""
+    new = read(old.file)
+    if str(new.who) != str(old.who):
+        raise IdentityError(f"{new.file} names {visible(str(new.who))}, not {old.who}")
+    if new.ends_s < min(old.ends_s, time.time()):
+        raise IdentityError(new.warning)
     return new._replace(revoked=old.revoked | new.revoked)
 
 
-def load_client_identity(directory: Path, path: str | None = None) -> Identity:
-    """Load the identity that a client presents to the cluster.
+def my_identity(folder: Path, given: str | None = None) -> Identity:
+    """The identity that a program of this account shows to the cluster whose `certs` are in `folder`.
 
-    The first available source is used: the certificate or token file `path`, the file in PAXOS_IDENTITY, the token in
-    PAXOS_TOKEN, and finally the credentials in `directory` of the operator, the only user or a node.
-
-    Raises:
-        IdentityError: No readable credentials exist, or the choice is ambiguous.
-    """
-    path = path or os.environ.get("PAXOS_IDENTITY")
-    if not path and (token := os.environ.get("PAXOS_TOKEN")):
-        return make_token_identity(directory, token)
-    file = Path(path) if path else _find_default_credentials(directory)
-    return make_token_identity(file.parent, _read_token(file)) if file.suffix == TOKEN_SUFFIX else Identity(file)
-
-
-def make_token_identity(directory: Path, token: str) -> Identity:
-    """Create the identity of a user who authenticates with a token.
+    It is the one whose certificate or token is in the file `given`, or named by PAXOS_IDENTITY; the token PAXOS_TOKEN;
+    else the operator's, or the only user's. On the machine of a node, where there is none, it is the node's own.
 
     Raises:
-        IdentityError: The CA certificate in `directory` is missing or invalid.
+        IdentityError: there is none, or no key that can be read; or there are several.
     """
-    return Identity(directory / f"{CA_NAME}.crt", token=token.strip())
+    given = given or os.environ.get("PAXOS_IDENTITY")
+    if not given and (token := os.environ.get("PAXOS_TOKEN")):
+        return with_token(folder, token)
+    file = Path(given) if given else _own_file(folder)
+    return with_token(file.parent, _read_token(file)) if file.suffix == TOKEN else Identity(file)
+
+
+def with_token(folder: Path, token: str) -> Identity:
+    """The identity of a user who has no certificate, but a token.
+
+    Raises:
+        IdentityError: nobody says whom to trust.
+    """
+    return Identity(folder / f"{AUTHORITY}.crt", token=token.strip())
 
 
 def _read_token(file: Path) -> str:
@@ -308,116 +291,113 @@ def _read_token(file: Path) -> str:
         raise IdentityError(f"{file} cannot be read: {error.strerror}") from error
 
 
-def _find_default_credentials(directory: Path) -> Path:
-    candidates = [file for file in sorted(directory.glob("*.crt")) if os.access(file.with_suffix(".key"), os.R_OK)]
-    candidates += [file for file in sorted(directory.glob(f"*{TOKEN_SUFFIX}")) if os.access(file, os.R_OK)]
-    nodes = [file for file in candidates if file.stem.startswith(f"{NODE}-")]
-    users = [file for file in candidates if file not in nodes and file.stem != CA_NAME]
+def _own_file(folder: Path) -> Path:
+    found = [file for file in sorted(folder.glob("*.crt")) if os.access(file.with_suffix(".key"), os.R_OK)]
+    found += [file for file in sorted(folder.glob(f"*{TOKEN}")) if os.access(file, os.R_OK)]
+    nodes = [file for file in found if file.stem.startswith(f"{NODE}-")]
+    users = [file for file in found if file not in nodes and file.stem != AUTHORITY]
     for file in users:
         if file.stem == OPERATOR:
             return file
     if len(users) > 1:
         names = ", ".join(file.name for file in users)
-        raise IdentityError(f"{directory} contains {names}; select one, for example with PAXOS_IDENTITY={users[0]}")
+        raise IdentityError(f"{folder} holds {names}; say which one is yours: PAXOS_IDENTITY={users[0]}")
     if not (users or nodes):
         raise IdentityError(
-            f"{directory} contains no certificate with a readable key, but the cluster requires TLS. Copy "
-            "ca.crt, NAME.crt and NAME.key from the host that has the CA key "
-            "(docs/security.md#certificates)"
+            f"{folder} holds no certificate whose key you may read, and the cluster's connections are encrypted. Copy "
+            f"ca.crt, NAME.crt and NAME.key from where the cluster was made (docs/security.md#certificates)"
         )
     return (users or nodes)[0]
 
 
-def get_node_cert_path(directory: Path, node: int) -> Path:
-    """Return the path of a node's certificate."""
-    return directory / f"{NODE}-{node}.crt"
+def node_file(folder: Path, node: int) -> Path:
+    """Where the certificate of a node is."""
+    return folder / f"{NODE}-{node}.crt"
 
 
-def load_credentials(file: Path) -> Credentials:
-    """Load credentials and validate them with an in-memory TLS handshake.
+def read(file: Path) -> Papers:
+    """Read an identity, and try it out: it must be able to prove itself to itself.
 
     Raises:
-        IdentityError: A file is missing, invalid or insufficiently protected.
+        IdentityError: it cannot be used.
     """
-    key, ca_file = file.with_suffix(".key"), file.with_name(f"{CA_NAME}.crt")
-    is_token_user = file == ca_file  # Token users have no certificate of their own.
-    for path in (file,) if is_token_user else (file, key, ca_file):
+    key, authority = file.with_suffix(".key"), file.with_name(f"{AUTHORITY}.crt")
+    is_guest = file == authority  # who has a token in place of a certificate
+    for part in (file,) if is_guest else (file, key, authority):
         try:
-            mode = stat.S_IMODE(path.stat().st_mode)
-            path.open("rb").close()
+            mode = stat.S_IMODE(part.stat().st_mode)
+            part.open("rb").close()
         except FileNotFoundError as error:
-            raise IdentityError(f"{path} does not exist; {ISSUE_HINT}") from error
+            raise IdentityError(f"{part} does not exist; {MAKE}") from error
         except OSError as error:
-            raise IdentityError(f"{path} cannot be read: {error.strerror}") from error
-        if path is key and mode & 0o027:
+            raise IdentityError(f"{part} cannot be read: {error.strerror}") from error
+        if part is key and mode & 0o027:
             raise IdentityError(f"{key} is accessible to other users (mode {mode:04o}); run: chmod 600 {key}")
     try:
-        client_context = _make_context(ssl.PROTOCOL_TLS_CLIENT, ca_file)
-        server_context = _make_context(ssl.PROTOCOL_TLS_SERVER, ca_file)
-        server_context.verify_mode = ssl.CERT_OPTIONAL
+        dials = _context(ssl.PROTOCOL_TLS_CLIENT, authority)
+        accepts = _context(ssl.PROTOCOL_TLS_SERVER, authority)
+        accepts.verify_mode = ssl.CERT_OPTIONAL
     except (ssl.SSLError, ValueError) as error:
-        raise IdentityError(f"{ca_file} contains no certificate") from error
-    revoked = _read_revoked_nodes(file.parent)
-    if is_token_user:
-        if not client_context.get_ca_certs():
-            raise IdentityError(f"{ca_file} is not a CA certificate")
-        names: Any = client_context.get_ca_certs()[0].get("subjectAltName", ())
+        raise IdentityError(f"{authority} holds no certificate") from error
+    revoked = _revoked_in(file.parent)
+    if is_guest:
+        if not dials.get_ca_certs():
+            raise IdentityError(f"{authority} is not a CA certificate")
+        names: Any = dials.get_ca_certs()[0].get("subjectAltName", ())
         cluster = dict(names).get("URI", "").removeprefix("spiffe://")
-        return Credentials(
-            file, Principal(cluster, *ANONYMOUS[1:]), math.inf, client_context, server_context, revoked=revoked
-        )
+        return Papers(file, Who(cluster, *GUEST[1:]), math.inf, dials, accepts, revoked=revoked)
     try:
-        for context in client_context, server_context:
-            context.load_cert_chain(file, key, password=b"")  # The empty password prevents an interactive prompt.
+        for context in dials, accepts:
+            context.load_cert_chain(file, key, password=b"")  # else it would ask at the terminal, and wait
     except ssl.SSLError as error:
-        is_mismatch = "KEY_VALUES_MISMATCH" in str(error)
-        text = f"{key} does not match {file}" if is_mismatch else f"{file} or {key} is corrupt or has a passphrase"
+        same = "KEY_VALUES_MISMATCH" in str(error)
+        text = f"{key} is not the key of {file}" if same else f"{file} or {key} is damaged, or has a passphrase"
         raise IdentityError(text) from error
-    except OSError as error:  # The file may be in the middle of being replaced.
+    except OSError as error:  # it is being replaced
         raise IdentityError(f"{file} or {key} cannot be read: {error.strerror}") from error
     try:
-        certificate = _run_self_handshake(client_context, server_context)
+        certificate = _seen_by_itself(dials, accepts)
     except ssl.SSLError as error:
-        raise IdentityError(f"{file} was not signed by {ca_file}") from error
-    principal = parse_principal(certificate)
-    if principal is None:
-        raise IdentityError(f"{file} identifies neither a node nor a user of a cluster")
-    return Credentials(file, principal, parse_expiry(certificate), client_context, server_context, revoked)
+        raise IdentityError(f"{file} was not signed by {authority}") from error
+    who = who_in(certificate)
+    if who is None:
+        raise IdentityError(f"{file} names neither a node nor a user of a cluster")
+    return Papers(file, who, end_of(certificate), dials, accepts, revoked)
 
 
-def _make_context(protocol: int, ca_file: Path) -> ssl.SSLContext:
-    context = ssl.SSLContext(protocol)
+def _context(kind: int, authority: Path) -> ssl.SSLContext:
+    context = ssl.SSLContext(kind)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # `Credentials.verify` checks the SPIFFE URI instead.
+    context.check_hostname = False  # `Papers.recognise` looks at names
     context.verify_mode = ssl.CERT_REQUIRED
     context.verify_flags |= NO_CHECK_TIME
-    context.set_ecdh_curve("prime256v1")  # OpenSSL 3.0's default makes handshakes two to three times slower.
-    if protocol == ssl.PROTOCOL_TLS_SERVER:
-        context.num_tickets = 0  # Disable resumption, which could outlive a change of certificates.
-    context.load_verify_locations(ca_file)
+    context.set_ecdh_curve("prime256v1")  # with OpenSSL 3.0 a handshake takes two to three times as long by default
+    if kind == ssl.PROTOCOL_TLS_SERVER:
+        context.num_tickets = 0  # nobody is recognised by an earlier visit, when other certificates may have counted
+    context.load_verify_locations(authority)
     return context
 
 
-def _run_self_handshake(client_context: ssl.SSLContext, server_context: ssl.SSLContext) -> Certificate:
-    """Perform an in-memory handshake and return the server certificate that the client receives."""
+def _seen_by_itself(dials: ssl.SSLContext, accepts: ssl.SSLContext) -> Certificate:
+    """The certificate of a context, as the other side sees it."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-    client = client_context.wrap_bio(to_client, to_server)
-    server = server_context.wrap_bio(to_server, to_client, server_side=True)
-    for endpoint in client, server, client, server:
+    client = dials.wrap_bio(to_client, to_server)
+    server = accepts.wrap_bio(to_server, to_client, server_side=True)
+    for end in client, server, client, server:
         try:
-            endpoint.do_handshake()
+            end.do_handshake()
         except ssl.SSLWantReadError:
             continue
     return client.getpeercert() or {}
 
 
-def _stat_files(file: Path) -> list[tuple[int, ...] | None]:
-    """Return file metadata that changes whenever the credentials or their permissions do."""
-    file_stats: list[tuple[int, ...] | None] = []
-    for path in file, file.with_suffix(".key"), file.with_name(f"{CA_NAME}.crt"), file.with_name(REVOCATION_FILE):
+def _stamps(file: Path) -> list[tuple[int, ...] | None]:
+    """What changes when the files do, or who may read them."""
+    stamps: list[tuple[int, ...] | None] = []
+    for part in file, file.with_suffix(".key"), file.with_name(f"{AUTHORITY}.crt"), file.with_name(REVOKED):
         try:
-            stat_result = path.stat()
-            file_stats.append((stat_result.st_ctime_ns, stat_result.st_ino, stat_result.st_mode))
+            found = part.stat()
+            stamps.append((found.st_ctime_ns, found.st_ino, found.st_mode))
         except OSError:
-            file_stats.append(None)
-    return file_stats
+            stamps.append(None)
+    return stamps

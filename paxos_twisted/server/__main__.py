@@ -1,4 +1,4 @@
-"""Entry point for `python -m paxos_twisted.server`, which is equivalent to `paxosnode`."""
+"""`python -m paxos_twisted.server` is `paxosnode`."""
 
 from paxos_twisted.server.options import main
 

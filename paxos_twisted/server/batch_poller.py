@@ -1,10 +1,10 @@
-"""Batching of socket reads and storage callbacks into a single reactor event.
+"""One event for everything that comes to a node: from its connections, and from the thread of its disk.
 
-Twisted sets up a logging context for each event, and follow-up work needs a timer. Each costs more than reading a
-request. The node therefore registers its descriptors with a nested epoll instance, and the reactor watches only that
-instance, which is readable whenever one of its descriptors is:
+Twisted sets up a logging context around each event, and a timer for what is to follow. Either takes longer than to read
+a request. So what a node reads waits in a poller of its own, and it is this poller that the reactor watches: it is
+readable when anything in it is.
 
-    nested poller is readable  →  read every ready descriptor  →  end the turn
+    reactor: "the poller is readable"  →  read, read, read …  →  the turn ends
 """
 
 import os
@@ -17,46 +17,45 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from paxos_twisted.common.portability import HAS_EPOLL
-from paxos_twisted.server.turn import TurnScheduler
+from paxos_twisted.server.turn import Turn
 from paxos_twisted.transport.interfaces import Reactor
 
 _log = Logger()
 
-POLL_TIMEOUT_S: Final = 0.001
-"""Time to wait for a follow-up event before returning to the reactor.
+NEXT_S: Final = 0.001
+"""While a command is under way that is alone, the next event comes within this time: the disk has written, another node
+has voted. To wait for it here is cheaper than to go round the reactor in between. Where there are many commands, more
+of them gather meanwhile, and are cheaper together."""
 
-With a single command in flight, the next event (an fsync completion or a vote) usually arrives within this time, and
-waiting is cheaper than a reactor iteration. Under load the poller does not wait, so that larger batches build up.
-"""
-
-TIME_SLICE_S: Final = 0.002
-"""Time after which the poller yields to the reactor, so that timers and other descriptors are serviced."""
+STAY_S: Final = 0.002
+"""After this time the reactor has its turn all the same: for the clock, and for HTTP."""
 
 
-def make_batching_reactor(reactor: Reactor, turn: TurnScheduler) -> Reactor:
-    """Return a reactor proxy that batches reads, or `reactor` itself if epoll is unavailable."""
-    return cast(Reactor, _BatchPoller(reactor, turn)) if HAS_EPOLL else reactor
+def gathered(reactor: Reactor, turn: Turn) -> Reactor:
+    """Return what the sockets of a node take for their reactor: this one itself where there is no epoll."""
+    return cast(Reactor, _Gathered(reactor, turn)) if HAS_EPOLL else reactor
 
 
-class _BatchPoller:
-    """Reactor proxy that polls readers itself and delegates everything else. Implements `IReadDescriptor`."""
+class _Gathered:
+    """Reads sockets, and leaves everything else to the reactor, for which it is a socket itself. [IReadDescriptor]"""
 
     disconnected = False
 
-    def __init__(self, reactor: Any, turn: TurnScheduler) -> None:
+    def __init__(self, reactor: Any, turn: Turn) -> None:
         self._reactor = reactor
         self._turn = turn
         self._poller = select.epoll()
         self._readers: dict[int, Any] = {}
-        self._ready_events: list[tuple[int, int]] = []
-        self._last_read_at = 0.0  # When `doRead` last returned.
+        self._found: list[tuple[int, int]] = []
+        self._left = 0.0  # when `doRead` ended last
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._reactor, name)
 
-    # Called by transports
+    # What transports call
 
     def addReader(self, reader: Any) -> None:
+        """Call `doRead` when there is something to read."""
         fd = reader.fileno()
         if fd not in self._readers:
             self._poller.register(fd, select.EPOLLIN)
@@ -65,106 +64,106 @@ class _BatchPoller:
                 self._reactor.addReader(self)
 
     def removeReader(self, reader: Any) -> None:
+        """Do so no more."""
         fd = reader.fileno()
         if self._readers.get(fd) is not reader:
-            self._reactor.removeReader(reader)  # `_read_ready` may have moved it to the real reactor.
+            self._reactor.removeReader(reader)  # it may have been handed over
             return
         self._poller.unregister(fd)
         del self._readers[fd]
         if not self._readers:
             self._reactor.removeReader(self)
 
-    # Called by the reactor
+    # What the reactor calls
 
     def doRead(self) -> None:
-        """Read all ready descriptors and end the turn, then keep polling while events arrive one at a time."""
+        """Read what there is, and end the turn. If single events follow each other, wait here for the next one."""
         clock, poll, readers = self._reactor.seconds, self._poller.poll, self._readers
         now = clock()
-        deadline = now + TIME_SLICE_S if now < self._last_read_at + POLL_TIMEOUT_S else now
-        self._ready_events = poll(0, len(readers))
-        while self._ready_events:
-            if (
-                self._turn.run_turn(self._read_ready)
-                or len(self._ready_events) > 1
-                or not readers
-                or clock() >= deadline
-            ):
+        until = now + STAY_S if now < self._left + NEXT_S else now
+        self._found = poll(0, len(readers))
+        while self._found:
+            if self._turn.take(self._read) or len(self._found) > 1 or not readers or clock() >= until:
                 break
-            self._ready_events = poll(POLL_TIMEOUT_S, len(readers))
-        self._last_read_at = clock()
+            self._found = poll(NEXT_S, len(readers))
+        self._left = clock()
 
-    def _read_ready(self) -> None:
-        """Read each ready descriptor once.
+    def _read(self) -> None:
+        """Read each socket that has something once.
 
-        A closed or failed descriptor is moved to the real reactor, which detects the same condition and cleans up.
+        One that has ended, or is in trouble, is handed over to the reactor, which sees the same and knows what to do.
         """
-        get_reader = self._readers.get
-        for fd, event in self._ready_events:
-            reader = get_reader(fd)
+        find = self._readers.get
+        for fd, event in self._found:
+            reader = find(fd)
             if reader is None:
-                continue  # Closed while an earlier event was handled.
+                continue  # closed by what another one has brought
             try:
-                is_disconnected = event != select.EPOLLIN or reader.doRead()
-            except Exception:  # Like the reactor, log the error and drop only this connection.
+                is_over = event != select.EPOLLIN or reader.doRead()
+            except Exception:  # as the reactor does: it is logged, and ends this connection alone
                 _log.failure("reading from {reader} failed", reader=reader)
                 reader.connectionLost(Failure())  # type: ignore[no-untyped-call]
                 continue
-            if is_disconnected:
+            if is_over:
                 self.removeReader(reader)
                 self._reactor.addReader(reader)
 
     def fileno(self) -> int:
+        """The poller's descriptor."""
         return self._poller.fileno()
 
     def logPrefix(self) -> str:
+        """Names it in Twisted's log."""
         return "connections"
 
     def connectionLost(self, reason: Failure) -> None:
-        """Disconnect all readers when the reactor shuts down."""
+        """The reactor ends, and all connections with it."""
         for reader in list(self._readers.values()):
             reader.connectionLost(reason)
 
 
-class CrossThreadCallQueue:
-    """Pipe-based equivalent of `callFromThread` that the batch poller can watch. Implements `IReadDescriptor`."""
+class Calls:
+    """What another thread wants to be called here: something to read, like a socket. [IReadDescriptor]"""
 
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor
-        self._pending: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
-        self._read_fd, self._write_fd = os.pipe()
-        os.set_blocking(self._read_fd, False)
-        os.set_blocking(self._write_fd, False)
+        self._waiting: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
+        self._out, self._in = os.pipe()
+        os.set_blocking(self._out, False)
+        os.set_blocking(self._in, False)
         self._reactor.addReader(self)
 
-    def call_soon(self, function: Callable[..., object], *arguments: Any) -> None:
-        """Schedule a call on the reactor thread, in FIFO order. This method is thread-safe."""
-        self._pending.append((function, arguments))
-        os.write(self._write_fd, b"!")
+    def soon(self, function: Callable[..., object], *arguments: Any) -> None:
+        """For the other thread: call this soon, after all that was asked for before."""
+        self._waiting.append((function, arguments))
+        os.write(self._in, b"!")
 
     def close(self) -> None:
-        """Release the pipe after the producing thread has exited."""
+        """The other thread has ended."""
         self._reactor.removeReader(self)
         self.connectionLost()
 
     def doRead(self) -> None:
-        """Run all pending calls."""
-        os.read(self._read_fd, 4096)  # Drain first, so that calls added from now on cause another wakeup.
-        pending = self._pending
-        while pending:
-            function, arguments = pending.popleft()
+        """Call."""
+        os.read(self._out, 4096)  # first: what is added from now on is told again
+        waiting = self._waiting
+        while waiting:
+            function, arguments = waiting.popleft()
             try:
                 function(*arguments)
             except Exception:
-                _log.failure("cross-thread call to {function} failed", function=function)
+                _log.failure("{function}, called for a thread, failed", function=function)
 
     def fileno(self) -> int:
-        return self._read_fd
+        """What becomes readable."""
+        return self._out
 
     def logPrefix(self) -> str:
+        """Names it in Twisted's log."""
         return "calls"
 
     def connectionLost(self, reason: object = None) -> None:
-        """Close both ends of the pipe."""
-        os.close(self._write_fd)
-        os.close(self._read_fd)
-        self._write_fd = self._read_fd = -1  # A late call must not write to a reused descriptor.
+        """The reactor ends."""
+        os.close(self._in)
+        os.close(self._out)
+        self._in = self._out = -1  # a late call must not write into another file

@@ -1,4 +1,4 @@
-"""Tracking, shutdown and rejection counting for a node's framed TCP connections."""
+"""All TCP connections of a node together: what they share, how they end together, and what went wrong with them."""
 
 from collections.abc import MutableMapping
 from typing import TYPE_CHECKING
@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 
-from paxos_twisted.server.connection_limits import DESIRED_FD_LIMIT, ConnectionLimiter
-from paxos_twisted.server.turn import TurnScheduler
+from paxos_twisted.server.connection_limits import DESCRIPTORS_WANTED, Room
+from paxos_twisted.server.turn import Turn
 from paxos_twisted.transport.interfaces import Clock
 
 if TYPE_CHECKING:
@@ -16,77 +16,69 @@ if TYPE_CHECKING:
 _log = Logger()
 
 
-class ConnectionRegistry:
-    """The open connections of a node, and the clock, turn scheduler and limiter that they share.
+class Connections:
+    """The connections that are alive, and the clock and the turn that they share.
 
     Args:
-        clock: The reactor's clock.
-        turn: The scheduler that flushes output at the end of each reactor turn.
-        rejection_counts: Counters keyed by (side, reason). The side is "client" (which includes unauthenticated
-            connections), "peer" or "http". The reason is a `HandshakeRejected.reason` code, "frame" (malformed input),
-            "timeout", "slow" (output is not being read), "certificate" (authentication failed), or "full" or "memory"
-            (see `ConnectionLimiter`).
-        fd_limit: The process's limit on open file descriptors.
+        rejected: where to count connections closed for a reason, by (side, reason). side: "client" (and strangers),
+            "peer" or "http". reason: a word of `Rejected.reason`, or "frame" (nonsense came), "timeout" (nothing came),
+            "slow" (the other side does not read), "certificate" (it does not prove a name that we accept), "full" and
+            "memory" (see `Room`).
+        descriptors: how many files this process may have open.
     """
 
     def __init__(
         self,
         clock: Clock,
-        turn: TurnScheduler,
-        rejection_counts: MutableMapping[tuple[str, str], int],
-        fd_limit: int = DESIRED_FD_LIMIT,
+        turn: Turn,
+        rejected: MutableMapping[tuple[str, str], int],
+        descriptors: int = DESCRIPTORS_WANTED,
     ) -> None:
         self.clock = clock
         self.turn = turn
-        self.rejection_counts = rejection_counts
-        self.active: dict[FrameConnection, None] = {}
-        """The open connections, as an ordered set."""
-        self.limiter = ConnectionLimiter(self._evict, fd_limit)
-        self._close_waiters: list[Deferred[None]] = []
+        self.rejected = rejected
+        self.alive: dict[FrameConnection, None] = {}
+        """A set that keeps its order."""
+        self.room = Room(self._make_room, descriptors)
+        self._waiting: list[Deferred[None]] = []
 
     def add(self, connection: "FrameConnection") -> None:
-        """Register a new connection."""
-        self.active[connection] = None
+        """A connection was made."""
+        self.alive[connection] = None
 
     def remove(self, connection: "FrameConnection") -> None:
-        """Unregister a closed connection, and notify `finish_all` callers if it was the last one."""
-        self.active.pop(connection, None)
-        self.limiter.release(connection)
-        if not self.active:
-            waiters, self._close_waiters = self._close_waiters, []
-            for deferred in waiters:
+        """A connection is lost."""
+        self.alive.pop(connection, None)
+        self.room.leave(connection)
+        if not self.alive:
+            waiting, self._waiting = self._waiting, []
+            for deferred in waiting:
                 deferred.callback(None)
 
     def finish_all(self) -> Deferred[None]:
-        """Flush and close all connections.
-
-        Returns:
-            A Deferred that fires when all connections are closed, after at most `LINGER_S`.
-        """
-        for connection in list(self.active):
-            self.limiter.release(connection)  # Keep closing connections from evicting each other before they flush.
+        """Close all connections, with what is still to be written. Fires when all are gone: after LINGER_S at most."""
+        for connection in list(self.alive):
+            self.room.leave(connection)  # nobody comes any more: all may read their last words
             connection.finish()
-        if not self.active:
+        if not self.alive:
             return succeed(None)
         deferred: Deferred[None] = Deferred()
-        self._close_waiters.append(deferred)
+        self._waiting.append(deferred)
         return deferred
 
     def abort_all(self) -> None:
-        """Close all connections immediately, discarding unsent data."""
-        for connection in list(self.active):
+        """Close all connections at once."""
+        for connection in list(self.alive):
             connection.abort()
 
-    def _evict(self, connection: "FrameConnection", reason: str, detail: str) -> None:
-        self.record_rejection("client", reason, detail)
+    def _make_room(self, connection: "FrameConnection", reason: str, text: str) -> None:
+        self.count("client", reason, text)
         connection.abort()
 
-    def record_rejection(self, side: str, reason: str, detail: str = "") -> None:
-        """Count a rejected connection, and log `detail` unless it is empty.
-
-        The log observer rate-limits these messages.
-        """
+    def count(self, side: str, reason: str, text: str = "") -> None:
+        """Count and log why a connection is about to be closed. (The log's observer keeps floods out.) Without a text
+        the caller has logged it."""
         key = (side, reason)
-        self.rejection_counts[key] = self.rejection_counts.get(key, 0) + 1
-        if detail:
-            _log.warn("closing connection: {text}", text=detail)
+        self.rejected[key] = self.rejected.get(key, 0) + 1
+        if text:
+            _log.warn("closed a connection: {text}", text=text)

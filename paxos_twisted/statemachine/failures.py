@@ -6,19 +6,16 @@ import msgspec
 
 
 class ApplicationFailed(msgspec.Struct, frozen=True, tag=True):
-    """An event reporting that the application raised an exception. The state is unchanged and the node continues."""
+    """The application has raised an exception, which is a mistake in it. Nothing was changed, and the node goes on."""
 
-    phase: str
-    """The activity that failed.
-
-    With "apply", every replica rejected the operation. The others are local to this node: "propose", "read",
-    "subscription", "log" and "reply".
-    """
+    place: str
+    """apply: an operation was refused because of it, at all replicas. Otherwise what else this node was doing: propose,
+    read, feed, log, answer."""
     text: str
-    """The offending command and the traceback."""
+    """What was raised where, and at which command."""
 
 
-def format_failure(error: BaseException, context: object) -> str:
-    """Format an exception and the value being processed for `ApplicationFailed.text`."""
-    formatted_traceback = "".join(traceback.format_exception(error))
-    return f"{repr(context)[:1000]}\n{formatted_traceback}"
+def failure_text(error: BaseException, about: object) -> str:
+    """For `ApplicationFailed`."""
+    raised = "".join(traceback.format_exception(error))
+    return f"{repr(about)[:1000]}\n{raised}"

@@ -1,4 +1,4 @@
-"""Typed protocols for the parts of Twisted's Zope interfaces that nodes and clients use."""
+"""What nodes and clients use of Twisted's reactor and transports, as types that mypy understands."""
 
 from collections.abc import Callable
 from typing import Any, Protocol
@@ -7,31 +7,31 @@ from twisted.internet.defer import Deferred
 
 
 class DelayedCall(Protocol):
-    """A scheduled call (see `IDelayedCall`)."""
+    """A call that is to come. [twisted.internet.interfaces.IDelayedCall]"""
 
     def cancel(self) -> None:
-        """Cancel the call."""
+        """Do not make the call."""
         ...
 
     def active(self) -> bool:
-        """Return whether the call is still pending."""
+        """Whether the call is still to come."""
         ...
 
 
 class Clock(Protocol):
-    """A time source and scheduler (see `IReactorTime`)."""
+    """Time. [IReactorTime]"""
 
     def seconds(self) -> float:
-        """Return the current time in seconds, from an arbitrary origin."""
+        """The time; only differences mean anything."""
         ...
 
     def callLater(self, delay: float, callable: Callable[..., object], /, *args: Any) -> DelayedCall:
-        """Schedule a call after `delay` seconds. It never runs synchronously."""
+        """Make a call after `delay` seconds, never before this turn of the reactor ends."""
         ...
 
 
 class Transport(Protocol):
-    """A TCP connection (see `ITCPTransport`, `IConsumer` and `IPushProducer`)."""
+    """A TCP connection. [ITCPTransport, IConsumer, IPushProducer]"""
 
     def write(self, data: bytes, /) -> None: ...
 
@@ -57,27 +57,27 @@ class Transport(Protocol):
 
 
 class Endpoint(Protocol):
-    """A client endpoint (see `IStreamClientEndpoint`)."""
+    """Something that can be dialled. [IStreamClientEndpoint]"""
 
     def connect(self, protocolFactory: Any, /) -> Deferred[Any]:
-        """Connect, and return a Deferred of the protocol that the factory builds."""
+        """Connect a protocol that the factory builds."""
         ...
 
 
 class ListeningPort(Protocol):
-    """A listening socket (see `IListeningPort`)."""
+    """A listening socket. [IListeningPort]"""
 
     def stopListening(self) -> Any:
-        """Close the socket. Return a Deferred, or None if it is already closed."""
+        """Stop. Returns a Deferred, or None when it has stopped already."""
         ...
 
     def getHost(self) -> Any:
-        """Return the bound address, including any port number assigned by the system."""
+        """The address, with the port number that the system chose if it was to."""
         ...
 
 
 class Reactor(Clock, Protocol):
-    """A reactor with timers, TCP and threads (see `IReactorTime`, `IReactorTCP` and `IReactorThreads`)."""
+    """Time, TCP and threads. [IReactorTime, IReactorTCP, IReactorThreads]"""
 
     def listenTCP(self, port: int, factory: Any, backlog: int = ..., interface: str = ...) -> ListeningPort: ...
 

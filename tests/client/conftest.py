@@ -1,15 +1,15 @@
-"""Shared fixtures for the client tests."""
+"""What tests of the client share."""
 
 from collections.abc import Iterator
 
 import pytest
 
-from tests.client.harness import ClientHarness
+from tests.client.harness import Stage
 
 
 @pytest.fixture
-def harness() -> Iterator[ClientHarness]:
-    """Provide a client pool with three fake nodes, and check for leaks afterward."""
-    harness = ClientHarness()
-    yield harness
-    harness.end()
+def stage() -> Iterator[Stage]:
+    """Three nodes that the test plays, and a client."""
+    stage = Stage()
+    yield stage
+    stage.end()

@@ -1,4 +1,4 @@
-"""Regenerate the golden files. Run with `make golden`."""
+"""Record everything anew: `make golden`."""
 
 import json
 import multiprocessing
@@ -11,19 +11,19 @@ from tests.golden import HERE, programs, shapes, simulated
 
 
 def main() -> None:
-    """Record the help texts, output schemas and simulator digests."""
+    """Write all files of this folder that tests compare with."""
     for program in (*shapes.PROGRAMS, "paxosnode"):
         (HERE / "help" / f"{program}.txt").write_text(shapes.help_text(program))
-    with tempfile.TemporaryDirectory() as directory:
-        outputs = programs.capture_outputs(Path(directory))
-    (HERE / "programs.json").write_text(json.dumps(outputs, indent=1) + "\n")
+    with tempfile.TemporaryDirectory() as folder:
+        found = programs.observed(Path(folder))
+    (HERE / "programs.json").write_text(json.dumps(found, indent=1) + "\n")
     with multiprocessing.Pool() as pool:
-        for file, format_line, names in (
-            ("swarm.txt", simulated.swarm_line, simulated.SIM_CONFIGS),
-            ("scenarios.txt", simulated.scenario_line, SCENARIOS),
-            ("mutants.txt", simulated.mutant_line, MUTANTS),
+        for file, line, names in (
+            ("swarm.txt", simulated.line_of_world, simulated.WORLDS),
+            ("scenarios.txt", simulated.line_of_scenario, SCENARIOS),
+            ("mutants.txt", simulated.line_of_mutant, MUTANTS),
         ):
-            (HERE / file).write_text("".join(f"{text}\n" for text in pool.imap(format_line, names)))
+            (HERE / file).write_text("".join(f"{text}\n" for text in pool.imap(line, names)))
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""End-to-end test of nodes that run under twistd with the asyncio reactor."""
+"""A node also runs under twistd and on another reactor."""
 
 import subprocess
 import sys
@@ -8,15 +8,15 @@ from pathlib import Path
 import pytest
 
 from paxos_twisted_lab.local.cluster import LocalCluster
-from tests.cluster_tools import check_output
+from tests.cluster_tools import succeed
 
 pytestmark = pytest.mark.integration
 
-TIMEOUT_S = 60.0
+WAIT_S = 60.0
 TWISTD = [sys.executable, "-c", "from twisted.scripts.twistd import run; run()", "--reactor=asyncio", "-n"]
 
 
-def test_cluster_serves_clients_on_asyncio_reactor(tmp_path: Path) -> None:
+def test_a_cluster_on_asyncio_serves(tmp_path: Path) -> None:
     cluster = LocalCluster.create(tmp_path / "cluster", name="asyncio")
     config = ["--config", str(cluster.config_path)]
     nodes = [
@@ -29,14 +29,14 @@ def test_cluster_serves_clients_on_asyncio_reactor(tmp_path: Path) -> None:
         for node in cluster.members
     ]
     try:
-        deadline = time.monotonic() + TIMEOUT_S
-        while any(api.readiness_error() is not None for api in cluster.apis.values()):
-            assert time.monotonic() < deadline, "not ready"
-            assert all(node.poll() is None for node in nodes), "a node exited"
+        until = time.monotonic() + WAIT_S
+        while any(api.not_ready() is not None for api in cluster.apis.values()):
+            assert time.monotonic() < until, "not ready"
+            assert all(node.poll() is None for node in nodes), "a node has ended"
             time.sleep(0.05)
-        check_output("bankclient", *config, "--bench", "--clients", 4, "-n", 50)
+        succeed("bankclient", *config, "--bench", "--clients", 4, "-n", 50)
     finally:
         for process in nodes:
             process.terminate()
         for process in nodes:
-            process.wait(TIMEOUT_S)
+            process.wait(WAIT_S)

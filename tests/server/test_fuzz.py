@@ -1,17 +1,16 @@
-"""Replay of the regression corpus and a short fuzzing run for each target."""
+"""A little of `make fuzz`: what once was a fault, and some new inputs for every door."""
 
 import pytest
 
-from tests.server.fuzz import CORPUS, TARGETS, run
+from tests.server.fuzz import CORPUS, DOORS, run
 
 
 @pytest.mark.parametrize(
-    "target",
-    [pytest.param(target, marks=pytest.mark.integration) if target == "http" else target for target in TARGETS],
+    "door", [pytest.param(door, marks=pytest.mark.integration) if door == "pages" else door for door in DOORS]
 )
-def test_target_survives_corpus_and_mutated_input(target: str) -> None:
-    _, feed, check = TARGETS[target]()
-    for file in sorted(CORPUS.glob(f"{target}-*")):
-        feed(file.read_bytes())
+def test_hostile_bytes_are_refused_and_nothing_else_happens(door: str) -> None:
+    _, take, check = DOORS[door]()
+    for file in sorted(CORPUS.glob(f"{door}-*")):
+        take(file.read_bytes())
     check()
-    run(target, 1, inputs=500)
+    run(door, 1, inputs=500)

@@ -1,13 +1,13 @@
-"""`bankclient`: the command-line client for the bank."""
+"""`bankclient`: the bank's customers. Manual mode, single transactions, and the bench."""
 
-from paxos_twisted.apps.bank.cli import BANK_CLI
+from paxos_twisted.apps.bank.cli import BANK
 from paxos_twisted.common.stdio import standard_streams
-from paxos_twisted_client.cli.main import build_cli
+from paxos_twisted_client.cli.main import client_program
 
-cli = build_cli(BANK_CLI)
+cli = client_program(BANK)
 
 
 @standard_streams()
 def main() -> None:
-    """Run `bankclient`."""
-    cli.main(prog_name=BANK_CLI.program)
+    """The console script."""
+    cli.main(prog_name=BANK.program)

@@ -1,1 +1,1 @@
-"""The `paxoscluster` command-line interface."""
+"""paxoscluster: the commands about clusters of this machine."""

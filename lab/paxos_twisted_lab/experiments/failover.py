@@ -1,35 +1,35 @@
-"""The failover experiment, which repeats one fault under load and measures the client outages."""
+"""How long clients wait when something happens to a node: the same fault again and again, under load."""
 
 from typing import Final
 
-from paxos_twisted_lab.experiment import Experiment
+from paxos_twisted_lab.experiment import Play
 
-FAILOVER_FAULTS: Final = {
-    "kill": "kill-leader",
-    "pause": "pause-leader",
-    "stop": "restart-leader",
-    "restart": "restart-follower",
-    "kill-follower": "kill-follower",
+KINDS: Final = {
+    "kill": "kill leader",
+    "freeze": "freeze leader",
+    "stop": "restart leader",
+    "restart": "restart follower",
+    "kill-follower": "kill follower",
 }
-"""Catalog fault names by the value of the `--fault` option."""
+"""Names on the command line, and the faults that they mean."""
 
-FAULT_INTERVAL_S: Final = (0.2, 0.4)
-"""Range of the delay between faults. It lets the clients recover and randomizes the heartbeat phase."""
+PAUSE_S: Final = (0.2, 0.4)
+"""Between two faults: long enough for the clients to be in full swing, never the same phase of a heartbeat."""
 
 
-async def failover(experiment: Experiment, fault: str = "kill", runs: int = 20, clients: int = 3) -> None:
-    """Inject and heal a fault `runs` times, and check the outages against their limits."""
-    name = FAILOVER_FAULTS[fault]
-    if experiment.is_leaderless:  # Target a random replica, whose clients must fail over.
+async def failover(play: Play, kind: str = "kill", times: int = 20, clients: int = 3) -> None:
+    """Measure, and compare with what we promise."""
+    name = KINDS[kind]
+    if play.is_leaderless:  # the victim is any replica, and its clients have to move on
         name = name.replace("leader", "replica").replace("follower", "replica")
-    await experiment.start(clients=clients)
-    for _ in range(runs):
-        await experiment.sleep(experiment.rng.uniform(*FAULT_INTERVAL_S))
-        await experiment.heal(await experiment.inject(name))
-    await experiment.verify()
-    if fault in ("kill", "stop"):
-        experiment.expect(median_ms=100, worst_ms=300, changes=runs)
-    elif fault == "pause":
-        experiment.expect(worst_ms=3 * experiment.backend.config.settings.delay_ms, changes=runs)
+    await play.begin(clients=clients)
+    for _ in range(times):
+        await play.pause(play.rng.uniform(*PAUSE_S))
+        await play.mend(await play.strike(name))
+    await play.prove()
+    if kind in ("kill", "stop"):
+        play.expect(median_ms=100, worst_ms=300, changes=times)
+    elif kind == "freeze":
+        play.expect(worst_ms=3 * play.world.config.settings.delay_ms, changes=times)
     else:
-        experiment.expect(changes=0)
+        play.expect(changes=0)

@@ -1,1 +1,1 @@
-"""Clusters of local processes, for demos and tests."""
+"""paxoscluster: a whole cluster on this machine, for demos, soaks and tests."""

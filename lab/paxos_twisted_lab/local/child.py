@@ -1,9 +1,7 @@
-"""Launcher that ties a module's lifetime to its parent process.
+"""`python -m paxos_twisted_lab.local.child PARENT MODULE ARGUMENT…`: run a module that dies when its parent does.
 
-    python -m paxos_twisted_lab.local.child PARENT MODULE ARGUMENT…
-
-The process receives SIGKILL when its parent exits, even if the parent was killed or the process is suspended. Demos and
-tests therefore never leave nodes running.
+It receives SIGKILL when the parent ends, also when the parent was killed itself or when we are frozen. No cluster
+of a demo or a test is left behind, whatever happens.
 """
 
 import runpy
@@ -13,7 +11,7 @@ from paxos_twisted.common.portability import die_with_parent
 
 
 def main() -> None:
-    """Arrange to die with the parent, then run the module as `__main__`."""
+    """Tie this process to its parent, then become the module."""
     die_with_parent(int(sys.argv[1]))
     sys.argv = sys.argv[2:]
     runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)

@@ -1,12 +1,10 @@
-"""A cluster of local node processes whose files all live in one directory.
+"""A cluster on this machine: real processes, real disks, one directory.
 
-The directory layout is::
-
-    cluster.yml          configuration, written by `LocalCluster.create`
-    certs/               certificates and keys (see `paxos_twisted.security.identity`)
-    data/1, …            data directories
-    logs/node-1.log, …   node output
-    processes.json       the cluster's processes
+DIR/cluster.yml                 configuration, made by `create`
+DIR/certs/                      who is who: `paxos_twisted.security.identity`
+DIR/data/1 …                    data directories
+DIR/logs/node-1.log …           what the nodes print
+DIR/processes.json              which processes are ours
 """
 
 import os
@@ -25,72 +23,73 @@ from paxos_twisted.admin.admin_client import (
     TIMEOUT_S,
     NodeError,
     NodeStatus,
-    NodeUnreachableError,
-    fetch_statuses,
-    find_leader,
-    make_admin_clients,
+    NodeUnreachable,
+    all_statuses,
+    apis_of,
+    who_leads,
 )
-from paxos_twisted.admin.consistency_check import is_available
+from paxos_twisted.admin.consistency_check import is_served
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.config.certificates import ensure_certificates
+from paxos_twisted.config.certificates import make_certificates
 from paxos_twisted.config.config import load, make_config
-from paxos_twisted.security.identity import CERT_DIR_NAME as CERTS
-from paxos_twisted.storage.directory import bootstrap
+from paxos_twisted.security.identity import FOLDER as CERTS
+from paxos_twisted.storage.directory import begin
 from paxos_twisted.storage.directory import create as create_data_directory
 from paxos_twisted.storage.errors import StoreError
 from paxos_twisted_lab.backend import ClusterError
-from paxos_twisted_lab.local.load_factor import load_factor
-from paxos_twisted_lab.local.ports import allocate_ports, are_free
-from paxos_twisted_lab.local.processes import EXITED, PAUSED, RUNNING, Process, identify, spawn
-from paxos_twisted_lab.local.state_file import ClusterState, read_state, update_state
+from paxos_twisted_lab.local.load_factor import crowd
+from paxos_twisted_lab.local.ports import are_free, free_ports
+from paxos_twisted_lab.local.processes import FROZEN, GONE, RUNNING, Process, identify, spawn
+from paxos_twisted_lab.local.state_file import Memory, recall, remembering
 
-CONFIG_FILE: Final = "cluster.yml"
+CONFIG: Final = "cluster.yml"
 
-READY_TIMEOUT_S: Final = 30.0
-"""Default readiness timeout. A node normally becomes ready within a second."""
+READY_S: Final = 30.0
+"""A node is ready within a second of its start; a busy machine gets this long."""
 
-STOP_TIMEOUT_S: Final = 10.0
-"""Time allowed for a graceful shutdown before the process is killed."""
+STOP_S: Final = 10.0
+"""A clean stop takes a fraction of a second; then the process is killed."""
 
-POLL_INTERVAL_S: Final = 0.05
-"""Minimum polling interval. Polling three nodes costs about 20 ms of CPU time, mostly for TLS."""
+POLL_S: Final = 0.05
+"""Between two looks. One look at three nodes costs some 20 ms of processor time, mostly for TLS."""
 
 LOG_LINES_SHOWN: Final = 8
 
-ANONYMOUS_READ_CONFIG: Final = "http_anonymous_read: true  # Remove this before exposing the nodes to other hosts.\n"
+OPEN_PAGES: Final = "pages: open  # browsers and curl may look. Remove this before other machines reach the nodes\n"
 
 
 class LocalCluster:
-    """A manager for the nodes in a cluster directory. As a context manager, it kills the nodes it started on exit.
+    """The nodes of one directory. As a context manager it leaves no process behind.
 
-    All methods block. By default, nodes die with the thread that started them, so start them from the main thread.
+    Calls block, a few milliseconds unless they say that they wait. Nodes that die with us (the default) must be started
+    by a thread that lives as long as they do: the main thread.
     """
 
-    def __init__(self, directory: str | os.PathLike[str], *, die_with_parent: bool = True) -> None:
-        """Open an existing cluster directory.
+    def __init__(self, directory: str | os.PathLike[str], *, dies_with_us: bool = True) -> None:
+        """Open a directory that `create` has made.
 
         Raises:
-            ClusterError: The directory does not contain a cluster.
-            ConfigError: The configuration is invalid.
+            ClusterError: there is no cluster.
+            ConfigError: its configuration cannot be used.
         """
         self.directory = Path(directory).absolute()
-        self.config_path = self.directory / CONFIG_FILE
+        self.config_path = self.directory / CONFIG
         if not self.config_path.exists():
             raise ClusterError(
-                f"no cluster found in {self.directory}; run `paxoscluster up`, or select another directory with --dir"
+                f"there is no cluster in {self.directory}; start one: paxoscluster up; or name its folder: --dir"
             )
         self.config = load(self.config_path)
         self.members = self.config.members
-        self.apis = make_admin_clients(self.config)
-        self._die_with_parent = die_with_parent
+        self.apis = apis_of(self.config)
+        self._dies_with_us = dies_with_us
         self._children: dict[NodeId, subprocess.Popen[bytes]] = {}
         self._failed: list[NodeId] = []
         self.options: dict[NodeId, list[str]] = {}
-        """Extra command-line options for each node, applied at its next start."""
-        self.startup_faults: dict[NodeId, str] = {}
-        """The fault to inject into each node at its next start. See `paxos_twisted_lab.local.faulty_node`."""
-        self.versions_ahead: dict[NodeId, int] = dict.fromkeys(self.members, 0)
-        """Number of future versions that each node emulates from its next start."""
+        """Further options of nodes, from their next start on."""
+        self.harms: dict[NodeId, str] = {}
+        """What is wrong with them from then on, see `paxos_twisted_lab.local.faulty_node`."""
+        self.ahead: dict[NodeId, int] = dict.fromkeys(self.members, 0)
+        """By how many versions they pretend to be newer from then on."""
 
     @classmethod
     def create(
@@ -104,382 +103,363 @@ class LocalCluster:
         name: str = "local",
         base_port: int | None = None,
         nodes: int | None = None,
-        extra_config: str = "",
-        die_with_parent: bool = True,
+        more: str = "",
+        dies_with_us: bool = True,
     ) -> Self:
-        """Create the configuration, certificates and data directories of a new cluster without starting it.
-
-        On failure, the files created so far are removed.
+        """Make the configuration and the data directories of a new cluster of 2f+1 nodes. Nothing is started. When
+        something goes wrong, nothing of it is left.
 
         Args:
-            directory: The cluster directory.
-            f: The number of failures to tolerate. The cluster has 2f+1 nodes.
-            engine: The name of the consensus engine.
-            application: The name of the application.
-            profile: The configuration profile.
-            name: The cluster name.
-            base_port: The start of the preferred port range. If it is None or in use, free ports are allocated.
-            nodes: The number of nodes, which overrides `f`.
-            extra_config: YAML to append to the configuration.
-            die_with_parent: Whether the nodes are killed when this process exits.
+            nodes: how many, instead of 2f+1; see `make_config`.
+            engine, application: by name; which there are, the registries say.
+            base_port: take ports from here on if they are free; otherwise, and by default, any that are.
+            more: further lines of the configuration.
 
         Raises:
-            ClusterError: The directory already contains a cluster or is not writable.
-            ConfigError: The resulting configuration is invalid.
-            ValueError: An argument is invalid.
-            OSError: Not enough ports are free.
+            ClusterError: there is a cluster in this directory already, or the directory cannot be written.
+            ConfigError, ValueError: the configuration would not be usable.
+            OSError: there are no free ports.
         """
-        root = Path(directory).absolute()
-        path = root / CONFIG_FILE
+        folder = Path(directory).absolute()
+        path = folder / CONFIG
         if path.exists():
-            raise ClusterError(f"cannot create a cluster: {path} already exists")
+            raise ClusterError(f"{path} exists: there is a cluster in this directory already")
         text = make_config(
             f,
             cluster=name,
             engine=engine,
             application=application,
             profile=profile,
-            ports=_choose_ports(2 * f + 1 if nodes is None else nodes, base_port),
+            ports=_ports(2 * f + 1 if nodes is None else nodes, base_port),
             nodes=nodes,
-            extra_config=extra_config
-            if "http_anonymous_read:" in extra_config
-            else ANONYMOUS_READ_CONFIG + extra_config,
+            more=more if "pages:" in more else OPEN_PAGES + more,
         )
         try:
             with ExitStack() as undo:
-                _write_config(root, text, undo)
-                if not (root / CERTS).exists():
-                    undo.callback(shutil.rmtree, root / CERTS, ignore_errors=True)
+                _write_all(folder, text, undo)
+                if not (folder / CERTS).exists():
+                    undo.callback(shutil.rmtree, folder / CERTS, ignore_errors=True)
                 config = load(path)
-                if config.tls_enabled:
-                    ensure_certificates(config)
-                cluster = cls(root, die_with_parent=die_with_parent)
-                cluster._create_data_dirs(undo)
+                if config.is_encrypted:
+                    make_certificates(config)
+                cluster = cls(folder, dies_with_us=dies_with_us)
+                cluster._make_data(undo)
                 undo.pop_all()
         except (OSError, sqlite3.Error, StoreError) as error:
-            reason = getattr(error, "strerror", None) or error
-            raise ClusterError(f"cannot create a cluster in {root}: {reason}") from error
+            why = getattr(error, "strerror", None) or error
+            raise ClusterError(f"no cluster can be made in {folder}: {why}") from error
         return cluster
 
-    def initialize_if_new(self) -> None:
-        """Create the data directories if the cluster has only a configuration, as after `paxosctl config generate`.
-
-        If any node has data or was ever started, a missing directory means data loss and is not recreated.
-        """
+    def begin_if_new(self) -> None:
+        """Make the data directories of a cluster that has nothing but a configuration: `paxosctl config make` wrote it.
+        Where one node has data, or was ever started here, those that have none have lost it."""
         if not any(node.data_dir.exists() or self.process(node.id) for node in self.config.nodes):
             with ExitStack() as undo:
-                self._create_data_dirs(undo)
+                self._make_data(undo)
                 undo.pop_all()
 
-    def _create_data_dirs(self, undo: ExitStack) -> None:
-        created: dict[NodeId, tuple[Path, str]] = {}
+    def _make_data(self, undo: ExitStack) -> None:
+        made: dict[NodeId, tuple[Path, str]] = {}
         for node in self.config.nodes:
-            if not node.data_dir.exists():  # Never remove a directory that already existed.
+            if not node.data_dir.exists():  # else it is not ours to remove
                 undo.callback(shutil.rmtree, node.data_dir, ignore_errors=True)
-            storage_id = create_data_directory(node.data_dir, self.config.shared.cluster, node.id)
-            created[node.id] = node.data_dir, storage_id
-        bootstrap(created, self.config.shared.cluster)
+            identity = create_data_directory(node.data_dir, self.config.shared.cluster, node.id)
+            made[node.id] = node.data_dir, identity
+        begin(made, self.config.shared.cluster)
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(
-        self, exc_type: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.kill_all()
 
-    # Queries
+    # What is there
 
     def process(self, node: NodeId) -> Process | None:
-        """Return the node's most recent process, which may have exited, or None if it was never started."""
-        return read_state(self.directory).nodes.get(node)
+        """The newest process of a node; it may have ended. None: it was never started."""
+        return recall(self.directory).nodes.get(node)
 
     def state(self, node: NodeId) -> str:
-        """Return the state of the node's process: `EXITED`, `RUNNING` or `PAUSED`."""
+        """GONE, RUNNING or FROZEN."""
         self._reap(node)
         process = self.process(node)
-        return EXITED if process is None else process.state
+        return GONE if process is None else process.state
 
     def alive(self) -> list[NodeId]:
-        """Return the nodes whose processes are running or paused."""
-        return [node for node in self.members if self.state(node) != EXITED]
+        """Nodes whose process is there, frozen or not."""
+        return [node for node in self.members if self.state(node) != GONE]
 
-    def supervisor(self) -> Process | None:
-        """Return the foreground process that supervises the nodes, or None if there is none other than this one."""
-        supervisor = read_state(self.directory).supervisor
-        if supervisor is None or supervisor.state == EXITED or supervisor.pid == os.getpid():
+    def runner(self) -> Process | None:
+        """Another living program in the foreground to which the nodes belong."""
+        runner = recall(self.directory).runner
+        if runner is None or runner.state == GONE or runner.pid == os.getpid():
             return None
-        return supervisor
+        return runner
 
-    def log_path(self, node: NodeId) -> Path:
-        """Return the path of the node's log file."""
+    def log(self, node: NodeId) -> Path:
+        """What the node has printed."""
         return self.directory / "logs" / f"node-{node}.log"
 
     def statuses(self) -> dict[NodeId, NodeStatus | NodeError]:
-        """Return each node's status or error. Exited and paused nodes are reported as unreachable without a request."""
+        """What every node says of itself. Those whose process is gone or frozen are not asked."""
         for api in self.apis.values():
-            api.timeout_s = TIMEOUT_S * load_factor()
+            api.timeout_s = TIMEOUT_S * crowd()
         states = {node: self.state(node) for node in self.members}
-        responses = fetch_statuses({node: self.apis[node] for node, state in states.items() if state == RUNNING})
-        errors = {node: NodeUnreachableError(f"process {state}") for node, state in states.items()}
-        return {node: responses.get(node, errors[node]) for node in self.members}
+        told = all_statuses({node: self.apis[node] for node, state in states.items() if state == RUNNING})
+        silent = {node: NodeUnreachable(f"its process is {state}") for node, state in states.items()}
+        return {node: told.get(node, silent[node]) for node in self.members}
 
-    def leader(self, timeout_s: float = READY_TIMEOUT_S, *, other_than: NodeId | None = None) -> NodeId:
-        """Wait until a node other than `other_than` is the leader, and return its ID.
+    def leader(self, timeout_s: float = READY_S, *, other_than: NodeId | None = None) -> NodeId:
+        """Wait until a node says that it leads (another one than `other_than`), and return it.
 
         Raises:
-            ClusterError: The timeout expired.
+            ClusterError: none did in time.
         """
-        leader: NodeId | None = None
+        found: NodeId | None = None
 
-        def has_leader() -> bool:
-            nonlocal leader
-            leader = find_leader(self.statuses().values())
-            return leader is not None and leader != other_than
+        def is_found() -> bool:
+            nonlocal found
+            found = who_leads(self.statuses().values())
+            return found is not None and found != other_than
 
-        self.wait_until(has_leader, timeout_s, "no leader")
-        assert leader is not None
-        return leader
+        self.until(is_found, timeout_s, "no node leads")
+        assert found is not None
+        return found
 
-    def wait_available(self, timeout_s: float = READY_TIMEOUT_S) -> dict[NodeId, NodeStatus | NodeError]:
-        """Wait until the cluster has a leader or, for a leaderless engine, a ready node.
+    def wait_served(self, timeout_s: float = READY_S) -> dict[NodeId, NodeStatus | NodeError]:
+        """Wait until clients are served: a node leads, or, where there are no leaders, one is ready.
 
         Returns:
-            The statuses that satisfied the condition. On a busy host, the leader may have changed since.
+            What the nodes said of themselves at that moment. A little later, on a busy machine, another one may lead.
 
         Raises:
-            ClusterError: The timeout expired.
+            ClusterError: not in time.
         """
-        statuses: dict[NodeId, NodeStatus | NodeError] = {}
+        found: dict[NodeId, NodeStatus | NodeError] = {}
 
-        def poll() -> bool:
-            nonlocal statuses
-            statuses = self.statuses()
-            return is_available(statuses.values())
+        def is_done() -> bool:
+            nonlocal found
+            found = self.statuses()
+            return is_served(found.values())
 
-        self.wait_until(poll, timeout_s, "the cluster is still unavailable")
-        return statuses
+        self.until(is_done, timeout_s, "no node serves")
+        return found
 
-    # Process control
+    # What can be done
 
     def start(self, *nodes: NodeId) -> None:
-        """Start the given nodes (all by default) unless they are running. Do not wait for readiness.
+        """Start nodes (all, if none is named). Does not wait until they are ready; those that run are left alone.
 
         Raises:
-            OSError: A process could not be spawned, or the state file could not be written. Any processes started by
-                this call are killed.
+            OSError: a process cannot be started, or not be remembered because the disk is full. Then none runs.
         """
-        previous_children = self._children.copy()
+        before = self._children.copy()
         try:
-            with update_state(self.directory) as state:
-                self._start(state, nodes or self.members)
-                state.supervisor = identify(os.getpid()) if self._die_with_parent else None
+            with remembering(self.directory) as memory:
+                self._start(memory, nodes or self.members)
+                memory.runner = identify(os.getpid()) if self._dies_with_us else None
         except OSError:
             for node, child in self._children.items():
-                if previous_children.get(node) is not child:
-                    child.kill()  # Other commands could not stop a process that is missing from the state file.
+                if before.get(node) is not child:
+                    child.kill()  # nobody would ever stop it
                     child.wait()
             raise
 
-    def wait_ready(self, *nodes: NodeId, timeout_s: float = READY_TIMEOUT_S, max_failures: int = 0) -> None:
-        """Wait until nodes are ready.
+    def wait_ready(self, *nodes: NodeId, timeout_s: float = READY_S, may_fail: int = 0) -> None:
+        """Wait until nodes (all, if none is named) serve.
 
         Args:
-            *nodes: The nodes to wait for. The default is all nodes.
-            timeout_s: The timeout on an idle host.
-            max_failures: The number of nodes that may exit or time out.
+            may_fail: so many may have ended, or not be ready in time.
 
         Raises:
-            ClusterError: More than `max_failures` nodes failed. The message includes log excerpts.
+            ClusterError: more than that have ended, or are not ready in time; with the end of their logs.
         """
         waiting = list(nodes or self.members)
-        reasons: dict[NodeId, str] = {}
-        exited: list[NodeId] = []
+        why: dict[NodeId, str] = {}
+        ended: list[NodeId] = []
 
-        def poll() -> bool:
+        def is_over() -> bool:
             for node in list(waiting):
-                reason = self.apis[node].readiness_error()
+                reason = self.apis[node].not_ready()
                 if reason is None:
                     waiting.remove(node)
-                elif self.state(node) == EXITED and node not in read_state(self.directory).start_requests:
+                elif self.state(node) == GONE and node not in recall(self.directory).wanted:
                     waiting.remove(node)
-                    exited.append(node)
+                    ended.append(node)
                 else:
-                    reasons[node] = reason
-            return len(exited) > max_failures or not waiting
+                    why[node] = reason
+            return len(ended) > may_fail or not waiting
 
         try:
-            self.wait_until(poll, timeout_s, "not ready")
+            self.until(is_over, timeout_s, "not ready")
         except ClusterError as error:
-            if len(exited) + len(waiting) <= max_failures:
+            if len(ended) + len(waiting) <= may_fail:
                 return
             node = waiting[0]
-            text = f"node {node} is not ready after {timeout_s:g} s: {reasons.get(node)}\n{self.read_log_tail(node)}"
-            raise ClusterError("\n".join([text, *map(self._describe_exit, exited)])) from error
-        if len(exited) > max_failures:
-            raise ClusterError("\n".join(map(self._describe_exit, exited)))
+            text = f"node {node} is not ready after {timeout_s:g} s: {why.get(node)}\n{self.log_end(node)}"
+            raise ClusterError("\n".join([text, *map(self._how_ended, ended)])) from error
+        if len(ended) > may_fail:
+            raise ClusterError("\n".join(map(self._how_ended, ended)))
 
     def take_failures(self) -> list[str]:
-        """Return a message with a log excerpt for each child that exited with an error since the last call."""
+        """How nodes that we have started have ended by themselves, since this was asked last; with the end of their
+        logs."""
         for node in self.members:
-            if self.state(node) == EXITED:  # The main thread has exited, but other threads may still be running.
-                self._wait_exited(node, STOP_TIMEOUT_S)
+            if self.state(node) == GONE:  # its first thread has ended, and the others are about to
+                self._wait_gone(node, STOP_S)
         failed, self._failed = self._failed, []
-        return [self._describe_exit(node) for node in failed]
+        return [self._how_ended(node) for node in failed]
 
     def kill(self, *nodes: NodeId) -> list[NodeId]:
-        """Send SIGKILL to the nodes, wait for them to exit, and return those that were alive."""
-        signaled = self._signal(nodes, SIGKILL)
-        for node in nodes:  # Also reap nodes that had already exited.
-            self._wait_exited(node, STOP_TIMEOUT_S)
-        return signaled
+        """kill -9, all at the same moment; waits until they are gone. Returns those that were there."""
+        hit = self._signal(nodes, SIGKILL)
+        for node in nodes:  # also those that had ended already: their parent has to take note
+            self._wait_gone(node, STOP_S)
+        return hit
 
     def kill_all(self) -> None:
-        """Kill every node that this object started, including paused ones."""
-        self.kill(*self.owned_nodes())
+        """kill -9 to every node that we have started; frozen ones too."""
+        self.kill(*self.ours())
 
-    def pause(self, *nodes: NodeId) -> list[NodeId]:
-        """Suspend nodes with SIGSTOP, leaving their sockets open. Return the nodes that were signaled."""
+    def freeze(self, *nodes: NodeId) -> list[NodeId]:
+        """Stop nodes in their tracks (SIGSTOP): their sockets stay open, nobody answers. Returns those hit."""
         return self._signal(nodes, SIGSTOP)
 
-    def resume(self, *nodes: NodeId) -> list[NodeId]:
-        """Resume nodes with SIGCONT. Return the nodes that were signaled."""
+    def thaw(self, *nodes: NodeId) -> list[NodeId]:
+        """Let frozen nodes go on (SIGCONT)."""
         return self._signal(nodes, SIGCONT)
 
-    def stop(self, *nodes: NodeId, timeout_s: float = STOP_TIMEOUT_S) -> list[NodeId]:
-        """Shut nodes down gracefully with SIGTERM. Kill and return any that have not exited after `timeout_s`."""
-        signaled = self._signal(nodes, SIGTERM)
+    def stop(self, *nodes: NodeId, timeout_s: float = STOP_S) -> list[NodeId]:
+        """Ask nodes to stop (SIGTERM): they hand over, finish what is under way, and end. Waits; a node that has not
+        ended after `timeout_s` is killed. Returns those that had to be killed."""
+        hit = self._signal(nodes, SIGTERM)
         self._signal(nodes, SIGCONT)
         deadline = time.monotonic() + timeout_s
-        timed_out = [node for node in signaled if not self._wait_exited(node, max(0.0, deadline - time.monotonic()))]
-        self.kill(*timed_out)
-        return timed_out
+        late = [node for node in hit if not self._wait_gone(node, max(0.0, deadline - time.monotonic()))]
+        self.kill(*late)
+        return late
 
     def restart(self, node: NodeId) -> None:
-        """Stop a node and start it again, without waiting for readiness."""
+        """Stop a node and start it again. Does not wait until it is ready."""
         self.stop(node)
         self.start(node)
 
-    def owned_nodes(self) -> list[NodeId]:
-        """Return the nodes whose most recent process was started by this object."""
-        processes = read_state(self.directory).nodes
-        # Comparing PIDs is safe, because the PID of an unreaped child cannot be reused.
-        return [
-            node
-            for node, child in self._children.copy().items()
-            if node in processes and processes[node].pid == child.pid
-        ]
+    def ours(self) -> list[NodeId]:
+        """Nodes whose newest process was started by this very object, and not by another command."""
+        known = recall(self.directory).nodes
+        # A child that was not waited for keeps its number, so nobody else can have it.
+        return [node for node, child in self._children.copy().items() if node in known and known[node].pid == child.pid]
 
-    def is_supervisor(self) -> bool:
-        """Return whether the state file still names this process as the supervisor."""
-        return read_state(self.directory).supervisor == identify(os.getpid())
+    def is_runner(self) -> bool:
+        """Whether the nodes still belong to this program: nobody has taken them down since, or started them anew."""
+        return recall(self.directory).runner == identify(os.getpid())
 
     def disown(self) -> None:
-        """Clear the supervisor in the state file, which causes that process to exit."""
-        with update_state(self.directory) as state:
-            state.supervisor = None
-            state.start_requests = []
+        """Let the nodes belong to nobody. The program in the foreground that has started them takes note, and ends."""
+        with remembering(self.directory) as memory:
+            memory.runner = None
+            memory.wanted = []
 
-    def start_requested(self) -> None:
-        """Start the nodes that other commands have queued with `request_start`."""
-        if read_state(self.directory).start_requests:
-            with update_state(self.directory) as state:
-                if state.supervisor == identify(os.getpid()):
-                    self._start(state, map(NodeId, state.start_requests))
+    def start_wanted(self) -> None:
+        """Start what another command has asked for, see `request_start`."""
+        if recall(self.directory).wanted:
+            with remembering(self.directory) as memory:
+                if memory.runner == identify(os.getpid()):
+                    self._start(memory, map(NodeId, memory.wanted))
 
     def request_start(self, *nodes: NodeId) -> None:
-        """Start the given nodes (all by default), through the supervisor if there is one so that they exit with it."""
-        if self.supervisor() is None:
+        """Start nodes (all, if none is named): by the runner, if there is one, because they are to end with it; else by
+        ourselves."""
+        if self.runner() is None:
             self.start(*nodes)
             return
-        with update_state(self.directory) as state:
-            state.start_requests += nodes or self.members
+        with remembering(self.directory) as memory:
+            memory.wanted += nodes or self.members
 
-    def read_log_tail(self, node: NodeId) -> str:
-        """Return the last lines of the node's log, indented for use in an error message."""
+    def log_end(self, node: NodeId) -> str:
+        """The last lines that a node has printed, indented."""
         try:
-            lines = self.log_path(node).read_text(encoding="utf-8", errors="replace").splitlines()
+            lines = self.log(node).read_text(encoding="utf-8", errors="replace").splitlines()
         except OSError:
             lines = []
-        tail = lines[-LOG_LINES_SHOWN:] or ["(the log is empty)"]
-        return "\n".join(f"    {line}" for line in tail) + f"\n    (full log: {self.log_path(node)})"
+        shown = lines[-LOG_LINES_SHOWN:] or ["(it has printed nothing)"]
+        return "\n".join(f"    {line}" for line in shown) + f"\n    (all of it: {self.log(node)})"
 
-    # Helpers
+    # Inside
 
-    def _start(self, state: ClusterState, nodes: Iterable[NodeId]) -> None:
+    def _start(self, memory: Memory, nodes: Iterable[NodeId]) -> None:
         for node in nodes:
-            state.start_requests = [other for other in state.start_requests if other != node]
+            memory.wanted = [other for other in memory.wanted if other != node]
             self._reap(node)
-            previous = state.nodes.get(node)
-            if previous is not None and previous.state != EXITED:
+            known = memory.nodes.get(node)
+            if known is not None and known.state != GONE:
                 continue
-            if previous is not None:
-                previous.wait(STOP_TIMEOUT_S)  # Wait for it to release its ports and data directory.
-            fault_kind, versions_ahead = self.startup_faults.get(node, ""), self.versions_ahead.get(node, 0)
+            if known is not None:
+                known.wait(STOP_S)  # its ports and its data directory are free
+            harm, ahead = self.harms.get(node, ""), self.ahead.get(node, 0)
             program = (
-                ["paxos_twisted_lab.local.faulty_node", str(versions_ahead), fault_kind]
-                if fault_kind or versions_ahead
-                else ["paxos_twisted.server"]
+                ["paxos_twisted_lab.local.faulty_node", str(ahead), harm] if harm or ahead else ["paxos_twisted.server"]
             )
             arguments = [*program, "--config", str(self.config_path), "--node-id", str(node)]
             arguments += self.options.get(node, [])
-            # A cluster restored from a backup has no log directory yet.
-            self.log_path(node).parent.mkdir(exist_ok=True)
-            child, process = spawn(arguments, self.log_path(node), die_with_parent=self._die_with_parent)
+            self.log(node).parent.mkdir(exist_ok=True)  # the data may have come from a backup
+            child, process = spawn(arguments, self.log(node), dies_with_us=self._dies_with_us)
             self._children[node] = child
-            state.nodes[node] = process
+            memory.nodes[node] = process
 
-    def _signal(self, nodes: Iterable[NodeId], signum: Signals) -> list[NodeId]:
-        processes = read_state(self.directory).nodes
-        return [node for node in nodes if node in processes and processes[node].send(signum)]
+    def _signal(self, nodes: Iterable[NodeId], number: Signals) -> list[NodeId]:
+        known = recall(self.directory).nodes
+        return [node for node in nodes if node in known and known[node].send(number)]
 
-    def _wait_exited(self, node: NodeId, timeout_s: float) -> bool:
+    def _wait_gone(self, node: NodeId, timeout_s: float) -> bool:
         process = self.process(node)
-        has_exited = process is None or process.wait(timeout_s * load_factor())
+        is_gone = process is None or process.wait(timeout_s * crowd())
         self._reap(node)
-        return has_exited
+        return is_gone
 
     def _reap(self, node: NodeId) -> None:
-        """Reap the node's process if it has exited, and record a failure if it exited with an error."""
+        """Take note of a child's end, so that nothing of it is left in the table of processes."""
         child = self._children.get(node)
         if child is not None and child.poll() is not None:
             del self._children[node]
-            if child.returncode > 0:  # Zero is a clean exit, and negative codes are signals.
+            if child.returncode > 0:  # neither stopped in order nor killed
                 self._failed.append(node)
 
-    def _describe_exit(self, node: NodeId) -> str:
-        return f"node {node} exited:\n{self.read_log_tail(node)}"
+    def _how_ended(self, node: NodeId) -> str:
+        return f"node {node} has ended:\n{self.log_end(node)}"
 
-    def wait_until(self, condition: Callable[[], bool], timeout_s: float, error_message: str) -> None:
-        """Poll until `condition` returns True. The timeout is scaled by the host's load factor.
+    def until(self, is_done: Callable[[], bool], timeout_s: float, trouble: str) -> None:
+        """Wait until something is so. `timeout_s` is for an idle machine.
 
         Raises:
-            ClusterError: The timeout expired. The message starts with `error_message`.
+            ClusterError: it is not, in time; with `trouble`.
         """
-        started = polled_at = time.monotonic()
-        while not condition():
+        started = asked = time.monotonic()
+        while not is_done():
             now = time.monotonic()
-            if now - started >= timeout_s * load_factor():
-                raise ClusterError(f"{error_message} after {timeout_s:g} s (logs: {self.directory / 'logs'})")
-            time.sleep(max(POLL_INTERVAL_S, now - polled_at))  # Back off if the nodes are slow to respond.
-            polled_at = time.monotonic()
+            if now - started >= timeout_s * crowd():
+                raise ClusterError(f"{trouble} after {timeout_s:g} s (logs: {self.directory / 'logs'})")
+            time.sleep(max(POLL_S, now - asked))  # whoever is asked has other things to do
+            asked = time.monotonic()
 
 
-def _write_config(root: Path, config: str, undo: ExitStack) -> None:
-    """Create the parent of the data directories and write the configuration, registering its removal in `undo`."""
-    (root / "data").mkdir(parents=True, exist_ok=True)
-    undo.callback((root / CONFIG_FILE).unlink, missing_ok=True)
-    (root / CONFIG_FILE).write_text(config, encoding="utf-8")
+def _write_all(folder: Path, config: str, undo: ExitStack) -> None:
+    """Write what a new cluster has beside its data directories. `undo` gets to know how each file is removed."""
+    (folder / "data").mkdir(parents=True, exist_ok=True)
+    undo.callback((folder / CONFIG).unlink, missing_ok=True)
+    (folder / CONFIG).write_text(config, encoding="utf-8")
 
 
-def _choose_ports(count: int, base_port: int | None) -> list[tuple[int, int]]:
-    """Return a `(port, HTTP port)` pair for each node."""
+def _ports(count: int, base_port: int | None) -> list[tuple[int, int]]:
+    """(port, HTTP port) of each node."""
     if base_port is not None:
         pairs = [(base_port + i, base_port + 100 + i) for i in range(1, count + 1)]
         if are_free([port for pair in pairs for port in pair]):
             return pairs
-    ports = allocate_ports(2 * count)
+    ports = free_ports(2 * count)
     return list(zip(ports[:count], ports[count:], strict=True))
 
 
-__all__ = ["EXITED", "PAUSED", "RUNNING", "ClusterError", "LocalCluster"]
+__all__ = ["FROZEN", "GONE", "RUNNING", "ClusterError", "LocalCluster"]

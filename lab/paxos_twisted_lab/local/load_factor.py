@@ -1,9 +1,9 @@
-"""Scaling of timeouts on a busy host."""
+"""How long things take on a machine that does something else, too."""
 
 import os
 
 
-def load_factor() -> float:
-    """Estimate the slowdown relative to an idle host, as the load average per CPU but at least 1."""
+def crowd() -> float:
+    """How many times longer than on an idle machine, roughly: processes that want to run, by processors. At least 1."""
     load, *_ = os.getloadavg()
     return max(1.0, load / (os.cpu_count() or 1))

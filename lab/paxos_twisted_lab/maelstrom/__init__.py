@@ -1,1 +1,1 @@
-"""A test harness for programs, in any language, that implement the Maelstrom protocol."""
+"""Programs of others as nodes, in any language: what `paxoscluster judge` runs. They speak Maelstrom's protocol."""

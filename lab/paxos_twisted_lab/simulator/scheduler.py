@@ -1,4 +1,4 @@
-"""A deterministic discrete-event scheduler and the virtual clocks that are based on it."""
+"""Virtual time: a heap of (time, order, action). Nothing here reads a clock, and equal seeds give equal orders."""
 
 import heapq
 from collections.abc import Callable
@@ -8,12 +8,12 @@ from typing import Any
 
 Action = Callable[[], object]
 
-START_UNIX_MS = 1_700_000_000_000
-"""The simulated Unix time at the start of a run, in milliseconds."""
+WALL_MS = 1_700_000_000_000
+"""What the clock on the wall shows when a run begins."""
 
 
 class Timer:
-    """A cancelable scheduled action, implementing a subset of Twisted's `IDelayedCall`."""
+    """A scheduled action that can be taken back. [twisted.internet.interfaces.IDelayedCall]"""
 
     __slots__ = ("action",)
 
@@ -21,62 +21,63 @@ class Timer:
         self.action: Action | None = action
 
     def cancel(self) -> None:
-        """Cancel the action. This has no effect if it has already run or been canceled."""
+        """The action will not run. Cancelling twice, or after it ran, changes nothing."""
         self.action = None
 
     def active(self) -> bool:
-        """Return whether the action is still pending."""
+        """Whether the action is still to come."""
         return self.action is not None
 
 
 class Scheduler:
-    """An event queue ordered by virtual time, with ties broken in scheduling order."""
+    """Runs actions in the order of their virtual times; those of the same millisecond in the order of scheduling."""
 
-    __slots__ = ("_heap", "_sequence", "events", "now_ms")
+    __slots__ = ("_heap", "_order", "events", "now_ms")
 
     def __init__(self) -> None:
         self.now_ms = 0
         self.events = 0
-        """The number of actions run so far, which is used to bound the work of a run."""
+        """Actions run so far: the work of a run is bounded by this number, not by virtual time."""
         self._heap: list[tuple[int, int, Timer | Action]] = []
-        self._sequence = 0
+        self._order = 0
 
     def at(self, time_ms: int, action: Action) -> None:
-        """Schedule `action` at `time_ms`, or at the end of the current millisecond if that time has passed."""
-        self._sequence += 1
-        heapq.heappush(self._heap, (time_ms if time_ms > self.now_ms else self.now_ms, self._sequence, action))
+        """Run `action` at `time_ms`, or as the last of this millisecond if that is past. It cannot be taken back."""
+        self._order += 1
+        heapq.heappush(self._heap, (time_ms if time_ms > self.now_ms else self.now_ms, self._order, action))
 
     def after(self, delay_ms: int, action: Action) -> None:
-        """Schedule `action` to run in `delay_ms`."""
-        self._sequence += 1
-        heapq.heappush(self._heap, (self.now_ms + delay_ms, self._sequence, action))
+        """Run `action` `delay_ms` from now."""
+        self._order += 1
+        heapq.heappush(self._heap, (self.now_ms + delay_ms, self._order, action))
 
-    def start_timer(self, delay_ms: int, action: Action) -> Timer:
-        """Schedule `action` to run in `delay_ms`, and return a timer that can cancel it."""
+    def timer(self, delay_ms: int, action: Action) -> Timer:
+        """Run `action` `delay_ms` from now unless the returned timer is cancelled before."""
         timer = Timer(action)
-        self._sequence += 1
-        heapq.heappush(self._heap, (self.now_ms + delay_ms, self._sequence, timer))
+        self._order += 1
+        heapq.heappush(self._heap, (self.now_ms + delay_ms, self._order, timer))
         return timer
 
     def step(self, until_ms: int) -> bool:
-        """Run the next action if it is due by `until_ms`, and return whether there was one."""
+        """Run the next action, if it is due at or before `until_ms`; tell whether there was one."""
         heap = self._heap
         if not heap or heap[0][0] > until_ms:
             self.now_ms = max(self.now_ms, until_ms)
             return False
         self.now_ms, _, item = heapq.heappop(heap)
-        action = _pop_action(item) if isinstance(item, Timer) else item
+        action = _taken(item) if isinstance(item, Timer) else item
         if action is not None:
             self.events += 1
             action()
         return True
 
     def run(self, until_ms: int, events_max: int) -> None:
-        """Run all actions due by `until_ms` and advance to that time, stopping early at `events_max` total events."""
+        """Run everything that is due at or before `until_ms`; afterwards it is that time. Stops when `events_max`
+        actions have run since the beginning."""
         heap = self._heap
         while heap and heap[0][0] <= until_ms:
             self.now_ms, _, item = heapq.heappop(heap)
-            action = _pop_action(item) if isinstance(item, Timer) else item
+            action = _taken(item) if isinstance(item, Timer) else item
             if action is not None:
                 if self.events >= events_max:
                     return
@@ -85,59 +86,57 @@ class Scheduler:
         self.now_ms = max(self.now_ms, until_ms)
 
 
-def _pop_action(timer: Timer) -> Action | None:
+def _taken(timer: Timer) -> Action | None:
     action, timer.action = timer.action, None
     return action
 
 
 class VirtualClock:
-    """Adapter that exposes a scheduler through a subset of Twisted's `IReactorTime`."""
+    """A scheduler as Twisted's programs see time. [IReactorTime]"""
 
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
 
     def seconds(self) -> float:
-        """Return the virtual time in seconds."""
+        """The time."""
         return self._scheduler.now_ms / 1000
 
     def now_ns(self) -> int:
-        """Return the virtual time in nanoseconds."""
+        """The same in nanoseconds."""
         return self._scheduler.now_ms * 1_000_000
 
     def callLater(self, delay: float, callable: Callable[..., object], /, *args: Any) -> Timer:
-        """Schedule a call after `delay` seconds, rounded up to whole milliseconds.
-
-        If the call fired early, a caller that waits for the remaining time would loop without advancing the clock.
-        """
-        return self._scheduler.start_timer(ceil(delay * 1000), partial(callable, *args) if args else callable)
+        """Make a call after `delay` seconds. Never too early: whoever looks how late it is would then wait for what is
+        left of a millisecond, again and again, while no time passes."""
+        return self._scheduler.timer(ceil(delay * 1000), partial(callable, *args) if args else callable)
 
 
-class HostClock:
-    """A host's monotonic clock, which starts at `start_ms` and can drift, and its wall clock, which can be skewed."""
+class MachineClock:
+    """The clocks of one machine, which may be wrong. `start_ms`: what its own one shows when the run begins."""
 
     def __init__(self, scheduler: Scheduler, start_ms: float) -> None:
         self.rate = 1.0
-        """The speed of the monotonic clock relative to virtual time."""
+        """Milliseconds of this machine's clock in one of ours."""
         self.wall_skew_ms = 0
-        """The offset of the wall clock from the true time."""
+        """How far its clock on the wall is off."""
         self._scheduler = scheduler
-        self._base_local_ms = start_ms
-        self._base_virtual_ms = 0
+        self._shown_ms = start_ms
+        self._set_ms = 0
 
     def set_rate(self, rate: float) -> None:
-        """Change the speed of the monotonic clock without making it jump."""
-        self._base_local_ms = self.local_ms()
-        self._base_virtual_ms = self._scheduler.now_ms
+        """It runs at another speed from now on."""
+        self._shown_ms = self.local_ms()
+        self._set_ms = self._scheduler.now_ms
         self.rate = rate
 
     def local_ms(self) -> float:
-        """Return the host's monotonic time in milliseconds."""
-        return self._base_local_ms + (self._scheduler.now_ms - self._base_virtual_ms) * self.rate
+        """What the machine's own clock shows."""
+        return self._shown_ms + (self._scheduler.now_ms - self._set_ms) * self.rate
 
     def true_ms(self) -> int:
-        """Return the true Unix time in milliseconds."""
-        return START_UNIX_MS + self._scheduler.now_ms
+        """The date."""
+        return WALL_MS + self._scheduler.now_ms
 
     def wall_ms(self) -> int:
-        """Return the host's Unix time in milliseconds, including its skew."""
+        """What the machine takes for the date."""
         return self.true_ms() + self.wall_skew_ms

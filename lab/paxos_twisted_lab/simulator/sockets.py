@@ -1,4 +1,4 @@
-"""In-memory TCP connections between clients and nodes, with ordered delivery and random latency."""
+"""TCP connections in memory, from the programs of users to nodes: bytes arrive in order, and late."""
 
 import random
 from collections import deque
@@ -10,198 +10,190 @@ from twisted.internet.defer import Deferred
 from twisted.internet.error import ConnectionAborted, ConnectionDone, ConnectionLost, ConnectionRefusedError
 from twisted.python.failure import Failure
 
-from paxos_twisted.common.principal import Principal
+from paxos_twisted.common.principal import Who
 from paxos_twisted_lab.simulator.scheduler import Action, Scheduler
 
 LATENCY_MS: Final = (1, 3)
 
-RETRANSMIT_MS: Final = 200
-"""The retransmission interval for lost packets."""
+RETRY_MS: Final = 200
+"""What got lost is sent again after this time."""
 
 
 class Host(Protocol):
-    """A host that accepts client connections."""
+    """A machine that can be dialled."""
 
     is_running: bool
-    """Whether a process is listening. It may be paused."""
+    """A process listens there, which may be frozen."""
 
-    def accept(self, socket: "SimSocket") -> None:
-        """Attach a protocol to a new connection."""
+    def accept(self, socket: "Socket") -> None:
+        """Give a new connection its protocol."""
         ...
 
-    def dispatch(self, action: Action) -> None:
-        """Run `action` in the process, deferring it while the process is paused."""
+    def hand_over(self, action: Action) -> None:
+        """Run an action in the process, as soon as it can."""
         ...
 
 
-def _make_failure(reason: type[Exception]) -> Failure:
+def _failure(reason: type[Exception]) -> Failure:
     return Failure(reason())  # type: ignore[no-untyped-call]
 
 
-class Pipe:
-    """One direction of a connection. While it is cut, packets are retransmitted until they get through."""
+class Line:
+    """One direction of a connection. While it is cut, what was sent is lost, and sent again until it gets through."""
 
-    __slots__ = ("_blocked_count", "_due_ms", "_is_blocked", "_is_cut", "_packets", "_rand", "_scheduler")
+    __slots__ = ("_due_ms", "_is_cut", "_is_stuck", "_late", "_packets", "_rand", "_scheduler")
 
     def __init__(self, scheduler: Scheduler, rng: random.Random, is_cut: Callable[[], bool]) -> None:
         self._scheduler = scheduler
         self._rand = rng.random
         self._is_cut = is_cut
         self._packets: deque[Action] = deque()
-        self._due_ms = 0  # Arrival time of the latest packet.
-        self._is_blocked = False  # Whether the oldest packet awaits retransmission.
-        self._blocked_count = 0  # Packets that are due but blocked, including the oldest.
+        self._due_ms = 0  # when the newest one arrives
+        self._is_stuck = False  # the oldest one was lost
+        self._late = 0  # it, and those behind it that would have arrived since
 
     def send(self, arrival: Action) -> None:
-        """Schedule a packet's arrival after that of all earlier packets."""
+        """Let something arrive, behind everything that was sent before."""
         low, high = LATENCY_MS
         self._due_ms = max(self._due_ms, self._scheduler.now_ms + low + int(self._rand() * (high - low + 1)))
         self._packets.append(arrival)
-        self._scheduler.at(self._due_ms, self._deliver)
+        self._scheduler.at(self._due_ms, self._arrive)
 
-    def _deliver(self) -> None:
-        if self._is_blocked:
-            self._blocked_count += 1
+    def _arrive(self) -> None:
+        if self._is_stuck:
+            self._late += 1
         elif self._is_cut():
-            self._is_blocked, self._blocked_count = True, 1
-            self._scheduler.after(RETRANSMIT_MS, self._retransmit)
+            self._is_stuck, self._late = True, 1
+            self._scheduler.after(RETRY_MS, self._again)
         else:
             self._packets.popleft()()
 
-    def _retransmit(self) -> None:
+    def _again(self) -> None:
         if self._is_cut():
-            self._scheduler.after(RETRANSMIT_MS, self._retransmit)
+            self._scheduler.after(RETRY_MS, self._again)
             return
-        self._is_blocked = False
-        for _ in range(self._blocked_count):
+        self._is_stuck = False
+        for _ in range(self._late):
             self._packets.popleft()()
 
 
-class SimSocket:
-    """One end of a connection, implementing a subset of `ITCPTransport` and `IPushProducer`."""
+class Socket:
+    """One end of a connection, as its protocol sees it. [ITCPTransport, IPushProducer]"""
 
-    peer: "SimSocket"
+    other: "Socket"
     protocol: Any
 
     def __init__(
-        self, scheduler: Scheduler, pipe: Pipe, dispatch: Callable[[Action], object], on_send: Callable[[bytes], None]
+        self, scheduler: Scheduler, line: Line, run: Callable[[Action], object], note: Callable[[bytes], None]
     ) -> None:
-        """Create an open socket.
-
-        Args:
-            scheduler: The simulation's scheduler.
-            pipe: The pipe to the other end.
-            dispatch: Runs protocol callbacks in the owning process.
-            on_send: Receives all data that is written.
-        """
+        """`line` leads to the other end. `run` runs what the protocol does. `note` is shown what is sent."""
         self.is_open = True
-        self.principal: Principal | None = None
-        """The authenticated peer, as if identified by a TLS client certificate."""
+        self.who: Who | None = None
+        """Who is at the other end, as if a certificate had said so."""
         self._scheduler = scheduler
-        self._pipe = pipe
-        self._dispatch = dispatch
-        self._on_send = on_send
+        self._line = line
+        self._run = run
+        self._note = note
         self._is_reading = True
         self._unread: deque[Action] = deque()
 
-    # Transport interface
+    # What protocols call
 
     def write(self, data: bytes) -> None:
+        """Send."""
         if self.is_open:
-            self._on_send(data)
-            self._pipe.send(partial(self.peer.on_data, data))
+            self._note(data)
+            self._line.send(partial(self.other.on_data, data))
 
     def loseConnection(self) -> None:
-        """Close the connection after the data already written."""
-        self._close(self.peer.on_eof, ConnectionDone)
+        """Close, behind what was written."""
+        self._close(self.other.on_end, ConnectionDone)
 
     def abortConnection(self) -> None:
-        """Reset the connection."""
-        self._close(self.peer.on_reset, ConnectionAborted)
+        """Close at once."""
+        self._close(self.other.on_reset, ConnectionAborted)
 
     def loseWriteConnection(self) -> None:
-        """Half-close the connection, and keep reading."""
-        self._pipe.send(self.peer.on_eof)
+        """Say nothing more, but listen."""
+        self._line.send(self.other.on_end)
 
     def pauseProducing(self) -> None:
-        """Stop reading, and buffer incoming data."""
+        """Read nothing."""
         self._is_reading = False
 
     def resumeProducing(self) -> None:
-        """Resume reading, starting with the buffered data."""
+        """Read again, first what has come meanwhile."""
         self._is_reading = True
-        self._scheduler.after(0, self._drain_unread)
+        self._scheduler.after(0, self._catch_up)
 
     def getPeer(self) -> None:
-        """Return None, because simulated sockets have no address."""
+        """Nobody asks where it is."""
 
     def registerProducer(self, producer: object, streaming: bool) -> None:
-        """Do nothing, because the send buffer is unbounded."""
+        """There is always room for what is written."""
 
     def unregisterProducer(self) -> None:
-        """Do nothing, because producers are not tracked."""
+        """As above."""
 
     def setTcpNoDelay(self, enabled: bool) -> None:
-        """Do nothing, because Nagle's algorithm is not simulated."""
+        """Nothing is delayed."""
 
     def setTcpKeepAlive(self, enabled: bool) -> None:
-        """Do nothing, because keepalives are not simulated."""
+        """Nobody is silent for that long."""
 
-    # Simulation events
+    # What happens to it
 
-    def abandon(self, *, notify_peer: bool) -> None:
-        """Close the socket without notifying its protocol, as when the process exits."""
+    def vanish(self, *, is_told: bool) -> None:
+        """The process is gone. Its machine tells the other end, if it still can."""
         if self.is_open:
             self.is_open = False
-            if notify_peer:
-                self._pipe.send(self.peer.on_eof)
+            if is_told:
+                self._line.send(self.other.on_end)
 
     def on_data(self, data: bytes) -> None:
-        """Deliver incoming data, or send a reset if the socket is closed."""
+        """Bytes have arrived."""
         if self.is_open:
-            self._read(partial(self._receive, data))
+            self._read(partial(self._take, data))
         else:
-            self._pipe.send(self.peer.on_reset)  # A rebooted host does the same.
+            self._line.send(self.other.on_reset)  # also from a machine that has started again and knows nothing
 
-    def on_eof(self) -> None:
-        """Handle an orderly close by the peer."""
-        self._read(partial(self._on_peer_closed, ConnectionDone))
+    def on_end(self) -> None:
+        """The other end has closed."""
+        self._read(partial(self._end, ConnectionDone))
 
     def on_reset(self) -> None:
-        """Handle a connection reset."""
-        self._dispatch(partial(self._on_peer_closed, ConnectionLost))
+        """The other end is gone."""
+        self._run(partial(self._end, ConnectionLost))
 
     def _read(self, action: Action) -> None:
         if self._is_reading and not self._unread:
-            self._dispatch(action)
+            self._run(action)
         else:
             self._unread.append(action)
 
-    def _drain_unread(self) -> None:
+    def _catch_up(self) -> None:
         while self._is_reading and self._unread:
-            self._dispatch(self._unread.popleft())
+            self._run(self._unread.popleft())
 
-    def _receive(self, data: bytes) -> None:
+    def _take(self, data: bytes) -> None:
         if self.is_open:
             self.protocol.dataReceived(data)
 
-    def _close(self, notify: Action, reason: type[Exception]) -> None:
+    def _close(self, tell: Action, reason: type[Exception]) -> None:
         if self.is_open:
             self.is_open = False
-            self._pipe.send(notify)
-            self._scheduler.after(
-                0, lambda: self._dispatch(lambda: self.protocol.connectionLost(_make_failure(reason)))
-            )
+            self._line.send(tell)
+            self._scheduler.after(0, lambda: self._run(lambda: self.protocol.connectionLost(_failure(reason))))
 
-    def _on_peer_closed(self, reason: type[Exception]) -> None:
+    def _end(self, reason: type[Exception]) -> None:
         if self.is_open:
             self.is_open = False
-            self._pipe.send(self.peer.on_eof)  # The peer may have only half-closed.
-            self.protocol.connectionLost(_make_failure(reason))
+            self._line.send(self.other.on_end)  # it may have said its last words only
+            self.protocol.connectionLost(_failure(reason))
 
 
-class SimEndpoint:
-    """An `IStreamClientEndpoint` that connects a simulated client to a node."""
+class Endpoint:
+    """The way from a user to a node. [IStreamClientEndpoint]"""
 
     def __init__(
         self,
@@ -210,45 +202,43 @@ class SimEndpoint:
         host: Host,
         *,
         is_cut: Callable[[], bool],
-        is_reverse_cut: Callable[[], bool],
-        on_send: Callable[[str, bytes], None] = lambda direction, data: None,
-        principal: Principal | None = None,
+        is_cut_back: Callable[[], bool],
+        note: Callable[[str, bytes], None] = lambda way, data: None,
+        who: Who | None = None,
     ) -> None:
-        """Create an endpoint. `on_send` receives all data with its direction: "->" to the node or "<-" from it."""
+        """`note` is shown what is sent, "->" to the node or "<-" from it."""
         self._scheduler = scheduler
         self._rng = rng
         self._host = host
         self._is_cut = is_cut
-        self._is_reverse_cut = is_reverse_cut
-        self._on_send = on_send
-        self._principal = principal
+        self._is_cut_back = is_cut_back
+        self._note = note
+        self._who = who
 
     def connect(self, protocolFactory: Any) -> Deferred[Any]:
-        """Connect, and return a cancelable Deferred that fires with the protocol."""
-        connected: Deferred[Any] = Deferred()
-        outbound = Pipe(self._scheduler, self._rng, self._is_cut)
-        inbound = Pipe(self._scheduler, self._rng, self._is_reverse_cut)
+        """Connect a protocol that the factory builds. Fires with it; cancel it to give up."""
+        done: Deferred[Any] = Deferred()
+        there = Line(self._scheduler, self._rng, self._is_cut)
+        back = Line(self._scheduler, self._rng, self._is_cut_back)
 
-        def on_syn() -> None:
+        def knock() -> None:
             if not self._host.is_running:
-                inbound.send(
-                    lambda: None if connected.called else connected.errback(_make_failure(ConnectionRefusedError))
-                )
+                back.send(lambda: None if done.called else done.errback(_failure(ConnectionRefusedError)))
                 return
-            server_socket = SimSocket(self._scheduler, inbound, self._host.dispatch, partial(self._on_send, "<-"))
-            client_socket = SimSocket(self._scheduler, outbound, lambda action: action(), partial(self._on_send, "->"))
-            server_socket.peer, client_socket.peer = client_socket, server_socket
-            server_socket.principal = self._principal
-            self._host.accept(server_socket)
-            inbound.send(partial(on_established, client_socket))
+            far = Socket(self._scheduler, back, self._host.hand_over, partial(self._note, "<-"))
+            near = Socket(self._scheduler, there, lambda action: action(), partial(self._note, "->"))
+            far.other, near.other = near, far
+            far.who = self._who
+            self._host.accept(far)
+            back.send(partial(made, near))
 
-        def on_established(client_socket: SimSocket) -> None:
-            if connected.called:  # The attempt was canceled.
-                client_socket.abandon(notify_peer=True)
+        def made(near: Socket) -> None:
+            if done.called:  # given up meanwhile
+                near.vanish(is_told=True)
                 return
-            client_socket.protocol = protocolFactory.buildProtocol(None)
-            client_socket.protocol.makeConnection(client_socket)
-            connected.callback(client_socket.protocol)
+            near.protocol = protocolFactory.buildProtocol(None)
+            near.protocol.makeConnection(near)
+            done.callback(near.protocol)
 
-        outbound.send(on_syn)
-        return connected
+        there.send(knock)
+        return done

@@ -1,19 +1,18 @@
-"""The HTTP server behind `paxoscluster ui`: a single-page application with one WebSocket endpoint per view.
+"""The server of `paxoscluster page`: one page, and behind it parts, each with its own WebSocket.
 
-A view is a named factory that creates a session for each connection::
+A part is a name and a function that serves one open page:
 
-    def open_game(send: Send) -> ViewSession:
-        return GameSession(send)
+    def play(tell: Tell) -> Session:   # a page has connected; `tell` sends it anything that is JSON
+        return Game(tell)              # `hear` gets what the page sends, `end` is called when it is gone
 
-    make_site({"play": open_game}, key)
+    make_page_site({"play": play}, key)
 
-The browser side is `connect("play", onMessage)` in `webui/src/server.ts`.
+In `webui/src`, `connect("play", hear)` of `server.ts` is the other end.
 
-Connections must present the access key. The printed URL carries it in the fragment, which browsers omit from requests
-and Referer headers.
+Only who knows the key may connect. The key stands behind the # of the printed address, which browsers tell nobody.
 """
 # mypy: disallow-untyped-calls=False
-# See paxos_twisted.server.web.http.
+# (see paxos_twisted.server.web.http)
 
 import secrets
 from collections.abc import Callable, Mapping
@@ -27,52 +26,52 @@ from twisted.web.resource import Resource
 from twisted.web.server import Request, Site
 from twisted.web.websocket import WebSocketResource, WebSocketTransport
 
-from paxos_twisted.observability.recording import render_player
+from paxos_twisted.observability.recording import page_with
 
 SESSIONS_MAX: Final = 30
-"""The maximum number of WebSocket connections across all views."""
+"""Open pages, over all parts."""
 
 MESSAGE_CHARACTERS_MAX: Final = 10_000
-"""The maximum length of a message from the browser."""
+"""Of what a page sends."""
 
-Send = Callable[[Any], None]
-"""A function that sends a value to the browser as JSON."""
+Tell = Callable[[Any], None]
+"""Sends something to the page, as JSON."""
 
 
-class ViewSession(Protocol):
-    """The server-side state of one browser connection to a view."""
+class Session(Protocol):
+    """One open page, as a part serves it."""
 
-    def on_message(self, message: Any) -> None:
-        """Handle a decoded JSON message from the browser.
+    def hear(self, message: Any) -> None:
+        """The page has sent this.
 
         Raises:
-            ValueError: The message is invalid. The error text is sent to the browser.
+            ValueError: it makes no sense. The page is told why.
         """
         ...
 
-    def close(self) -> None:
-        """Release the session's resources after the connection has closed."""
+    def end(self) -> None:
+        """The page is gone."""
         ...
 
 
-View = Callable[[Send], ViewSession]
-"""A session factory. If it raises ValueError, the error text is sent to the browser and the connection is closed."""
+Part = Callable[[Tell], Session]
+"""Raises ValueError when there is nothing to serve. The page is told why."""
 
 
-def make_site(views: Mapping[str, View], key: str) -> Site:
-    """Create the site that serves the application and the WebSocket endpoints of `views`."""
-    root = _IndexResource(render_player({"views": list(views)}).encode())
-    access = _AccessCheck(key)
-    for name, view in views.items():
-        root.putChild(name.encode(), _ViewResource(access, view))  # type: ignore[arg-type]
+def make_page_site(parts: Mapping[str, Part], key: str) -> Site:
+    """What to listen with."""
+    root = _Root(page_with({"parts": list(parts)}).encode())
+    door = _Door(key)
+    for name, part in parts.items():
+        root.putChild(name.encode(), _Way(door, part))  # type: ignore[arg-type]
     site = Site(root)
     site.noisy = site.displayTracebacks = False
     site.log = lambda request: None  # type: ignore[method-assign]
     return site
 
 
-class _IndexResource(Resource):
-    """The application's HTML page."""
+class _Root(Resource):
+    """The page."""
 
     def __init__(self, page: bytes) -> None:
         super().__init__()
@@ -80,7 +79,7 @@ class _IndexResource(Resource):
         self.putChild(b"", self)  # type: ignore[arg-type]
 
     def render_GET(self, request: Request) -> bytes:
-        """Serve the page with a policy that permits only inline assets and connections to this server."""
+        """It may run its own script, and talk to this server; nothing else."""
         request.setHeader("Content-Type", "text/html; charset=utf-8")
         request.setHeader(
             "Content-Security-Policy",
@@ -90,86 +89,92 @@ class _IndexResource(Resource):
         return self._page
 
 
-class _AccessCheck:
-    """Enforcement of the same-origin check, the access key and the connection limit."""
+class _Door:
+    """Lets pages in that came from here and know the key, as long as there are not too many."""
 
     def __init__(self, key: str) -> None:
         self._key = key.encode()
-        self.connection_count = 0
+        self.inside = 0
 
-    def allows(self, request: Request) -> bool:
-        """Return whether the request may open a WebSocket."""
+    def is_open(self, request: Request) -> bool:
+        """Whether this one may come in."""
         key = (request.args or {}).get(b"key", [b""])[0]
-        is_same_origin = request.getHeader(b"origin") == b"http://" + (request.getHeader(b"host") or b"")
-        return is_same_origin and secrets.compare_digest(key, self._key) and self.connection_count < SESSIONS_MAX
+        is_ours = request.getHeader(b"origin") == b"http://" + (request.getHeader(b"host") or b"")
+        return is_ours and secrets.compare_digest(key, self._key) and self.inside < SESSIONS_MAX
 
 
-class _ViewResource(Resource):
-    """The WebSocket endpoint of one view."""
+class _Way(Resource):
+    """Where the pages of one part connect."""
 
     isLeaf = True
 
-    def __init__(self, access: _AccessCheck, view: View) -> None:
+    def __init__(self, door: _Door, part: Part) -> None:
         super().__init__()
-        self._access = access
-        self._view = view
+        self._door = door
+        self._part = part
         self._sockets = WebSocketResource(self)
 
     def render_GET(self, request: Request) -> bytes | int:
-        if not self._access.allows(request):
+        """Called by Twisted."""
+        if not self._door.is_open(request):
             request.setResponseCode(FORBIDDEN)
-            return b"access denied: wrong origin, wrong access key or too many connections\n"
+            return b"only the page of this server may connect, with the key in its address\n"
         return self._sockets.render_GET(request)
 
-    def buildProtocol(self, request: Request) -> "_ViewProtocol":
-        return _ViewProtocol(self._access, self._view)
+    def buildProtocol(self, request: Request) -> "_Visit":
+        """Called by Twisted."""
+        return _Visit(self._door, self._part)
 
 
-class _ViewProtocol:
-    """A WebSocket protocol that connects the browser to a view session."""
+class _Visit:
+    """One WebSocket."""
 
     _log = Logger()
-    _session: ViewSession | None = None
+    _session: Session | None = None
     _transport: WebSocketTransport
 
-    def __init__(self, access: _AccessCheck, view: View) -> None:
-        self._access = access
-        self._view = view
+    def __init__(self, door: _Door, part: Part) -> None:
+        self._door = door
+        self._part = part
 
-    def _send(self, message: Any) -> None:
+    def _tell(self, message: Any) -> None:
         self._transport.sendTextMessage(msgspec.json.encode(message).decode())
 
     def negotiationStarted(self, transport: WebSocketTransport) -> None:
+        """Called by Twisted."""
         self._transport = transport
-        self._access.connection_count += 1
+        self._door.inside += 1
 
     def negotiationFinished(self) -> None:
+        """Called by Twisted: now both sides may speak."""
         try:
-            self._session = self._view(self._send)
+            self._session = self._part(self._tell)
         except ValueError as error:
-            self._send({"error": str(error)})
+            self._tell({"error": str(error)})
             self._transport.loseConnection()
 
     def textMessageReceived(self, message: str) -> None:
+        """Called by Twisted."""
         assert self._session is not None
         try:
             if len(message) > MESSAGE_CHARACTERS_MAX:
-                raise ValueError(f"message exceeds {MESSAGE_CHARACTERS_MAX} characters")
-            self._session.on_message(msgspec.json.decode(message))
+                raise ValueError("that is too long")
+            self._session.hear(msgspec.json.decode(message))
         except ValueError as error:
-            self._send({"error": str(error)})
+            self._tell({"error": str(error)})
         except Exception:
-            self._log.failure("web UI request failed")
+            self._log.failure("a page could not be served")
             self._transport.loseConnection()
 
     def bytesMessageReceived(self, data: bytes | bytearray) -> None:
-        """Close the connection, because the protocol uses only text messages."""
+        """Our pages send text."""
         self._transport.loseConnection()
 
     def pongReceived(self, payload: bytes) -> None:
-        """Ignore the pong, because the server sends no pings."""
+        """Nobody asks for it."""
 
     def connectionLost(self, reason: Failure) -> None:
-        self._access.connection_count -= 1
+        """Called by Twisted."""
+        self._door.inside -= 1
         if self._session is not None:
-            self._session.close()
+            self._session.end()

@@ -1,1 +1,1 @@
-"""The replicated auction application."""
+"""Auctions."""

@@ -1,26 +1,28 @@
-"""Size limits of the auction application."""
+"""Limits of auctions."""
 
 from typing import Final
 
-from paxos_twisted.common.limits import TOPIC_CHARACTERS_MAX
+from paxos_twisted.common.limits import FEED_TOPIC_CHARACTERS_MAX
 
 AUCTION_NAME_CHARACTERS_MAX: Final = 64
+"""The name of an auction."""
 
 AUCTION_BIDDER_CHARACTERS_MAX: Final = 64
+"""The name of a bidder."""
 
 AUCTION_BID_MAX: Final = 10**15
-"""Maximum bid, in the smallest currency unit."""
+"""Largest bid, in the smallest unit of the currency."""
 
 AUCTION_DURATION_MS_MAX: Final = 366 * 24 * 3600 * 1000
-"""Maximum duration of an auction with a deadline: one year."""
+"""Longest duration of an auction that closes by itself: a year."""
 
 AUCTION_EVENTS_MAX: Final = 200
-"""Maximum number of events retained per auction for subscribers."""
+"""Events (start, new highest bids, end) that an auction keeps for those who follow it."""
 
 AUCTIONS_LISTED_MAX: Final = 200
-"""Maximum number of auctions in one page of a listing."""
+"""Auctions in one answer to a request for their list."""
 
 AUCTIONS_MEASURED_MAX: Final = 10_000
-"""Maximum number of auctions scanned for metrics, which bounds how long a scrape blocks the reactor."""
+"""Auctions that metrics look at: whoever asks for them makes nobody wait, however many there are."""
 
-assert AUCTION_NAME_CHARACTERS_MAX <= TOPIC_CHARACTERS_MAX
+assert AUCTION_NAME_CHARACTERS_MAX <= FEED_TOPIC_CHARACTERS_MAX

@@ -1,1 +1,1 @@
-"""The replicated bank application."""
+"""The bank."""

@@ -1,14 +1,14 @@
-"""Numeric limits of the bank application."""
+"""Limits of the bank."""
 
 from typing import Final
 
 BANK_AMOUNT_MAX: Final = 10**15
-"""Maximum amount per transaction, in the smallest currency unit."""
+"""Largest amount of one transaction, in the smallest unit of the currency."""
 
 BANK_BALANCE_MAX: Final = 2**62
-"""Maximum balance, chosen to fit in a signed 64-bit integer."""
+"""Largest balance: it still fits a signed 64-bit integer in every tool that will ever read it."""
 
 BANK_ACCOUNT_MAX: Final = 2**53 - 1
-"""Maximum account number, chosen to stay exact in JSON parsers that use doubles."""
+"""Largest account number: exact in JSON readers that know only doubles."""
 
 assert BANK_AMOUNT_MAX < BANK_BALANCE_MAX

@@ -1,1 +1,1 @@
-"""The replicated chat application."""
+"""The chat."""

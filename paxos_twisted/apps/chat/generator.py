@@ -1,19 +1,20 @@
-"""Random chat operations for tests."""
+"""People who talk in a few rooms, and read back what was said."""
 
 from collections.abc import Callable
 
 from paxos_twisted.apps.chat.state_machine import ChatOp, History, Post, Remove, Rooms
-from paxos_twisted.apps.generator import OpGenerator, WorkloadProfile
+from paxos_twisted.apps.generator import Habits, Users
 
 
-class ChatOpGenerator(OpGenerator):
-    """A generator of posts, mixed with queries and occasional room removals."""
+class ChatUsers(Users):
+    """Mostly messages."""
 
-    def generate(self, rand: Callable[[], float], profile: WorkloadProfile, client: int) -> ChatOp:
-        is_private = rand() < profile.private_key_share
-        room = f"room of {client}" if is_private else f"room {int(rand() * profile.accounts)}"
+    def draw(self, rand: Callable[[], float], habits: Habits, client: int) -> ChatOp:
+        """A message, or a question."""
+        is_own = rand() < habits.own_share
+        room = f"room of {client}" if is_own else f"room {int(rand() * habits.accounts)}"
         choice = rand()
-        if choice < profile.transfer_share and not is_private:
+        if choice < habits.transfer_share and not is_own:
             return Rooms()
         if choice > 0.99:
             return Remove(room)
@@ -22,5 +23,6 @@ class ChatOpGenerator(OpGenerator):
             return Post(room, number.to_bytes(16, "big"), f"client {client}", f"message {number % 1000}")
         return History(room, int(rand() * 20) - 10, 1 + int(rand() * 10))
 
-    def make_final_reads(self, keys: int) -> list[ChatOp]:
+    def readings(self, keys: int) -> list[ChatOp]:
+        """The list, and each room."""
         return [Rooms(), *(History(f"room {number}") for number in range(keys))]

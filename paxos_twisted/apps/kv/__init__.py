@@ -1,1 +1,1 @@
-"""The replicated key-value store application."""
+"""The key-value store."""

@@ -1,6 +1,6 @@
-"""JSON conversion of key-value operations and results.
+"""The key-value store's operations and answers as JSON: in histories, in reports, for programs.
 
-A UTF-8 value becomes a JSON string, other bytes become `{"base64": "…"}`, and a missing value becomes null.
+A value that is UTF-8 text is a JSON string; other bytes are {"base64": "…"}; no value is null.
 """
 
 from base64 import b64decode, b64encode
@@ -11,20 +11,20 @@ import msgspec
 from paxos_twisted.apps.kv.limits import KV_PAGE_KEYS_MAX
 from paxos_twisted.apps.kv.state_machine import (
     CompareAndSet,
-    CompareFailed,
     Delete,
     Deleted,
+    Denied,
+    Different,
+    Done,
     Get,
-    InvalidArgument,
     KvOp,
     KvResult,
     List,
     Page,
     Put,
-    Stored,
     Value,
 )
-from paxos_twisted.common.sanitize import escape_control_chars
+from paxos_twisted.common.sanitize import visible
 
 Json = dict[str, object]
 
@@ -36,7 +36,7 @@ class _Base64(msgspec.Struct, forbid_unknown_fields=True):
 _JsonValue = str | _Base64 | None
 
 
-class _OpJson(msgspec.Struct):
+class _OpLine(msgspec.Struct):
     kind: str
     key: str = ""
     value: _JsonValue = None
@@ -46,21 +46,21 @@ class _OpJson(msgspec.Struct):
     limit: int = KV_PAGE_KEYS_MAX
 
 
-class _ResultJson(msgspec.Struct):
+class _ResultLine(msgspec.Struct):
     error: str | None = None
     value: _JsonValue | msgspec.UnsetType = msgspec.UNSET
     done: bool | None = None
-    existed: bool | None = None
+    was_there: bool | None = None
     pairs: tuple[tuple[str, _JsonValue], ...] | None = None
     more: bool = False
 
 
-_decode_op_json = msgspec.json.Decoder(_OpJson).decode
-_decode_result_json = msgspec.json.Decoder(_ResultJson).decode
+_read_op_line = msgspec.json.Decoder(_OpLine).decode
+_read_result_line = msgspec.json.Decoder(_ResultLine).decode
 
 
-def value_to_json(value: bytes | None) -> object:
-    """Convert a value to a string, a base64 object or None."""
+def value_json(value: bytes | None) -> object:
+    """A value as JSON."""
     if value is None:
         return None
     try:
@@ -69,91 +69,89 @@ def value_to_json(value: bytes | None) -> object:
         return {"base64": b64encode(value).decode()}
 
 
-def op_to_json(op: KvOp) -> Json:
-    """Convert an operation to a JSON object that `decode_op` accepts."""
+def op_json(op: KvOp) -> Json:
+    """The inverse of `read_op`."""
     match op:
         case Get(key):
             return {"kind": "get", "key": key}
         case Put(key, value):
-            return {"kind": "put", "key": key, "value": value_to_json(value)}
+            return {"kind": "put", "key": key, "value": value_json(value)}
         case Delete(key):
             return {"kind": "delete", "key": key}
         case CompareAndSet(key, expected, value):
-            return {"kind": "cas", "key": key, "expected": value_to_json(expected), "value": value_to_json(value)}
+            return {"kind": "cas", "key": key, "expected": value_json(expected), "value": value_json(value)}
         case List(prefix, after, limit):
             return {"kind": "list", "prefix": prefix, "after": after, "limit": limit}
 
 
-def result_to_json(result: KvResult) -> Json:
-    """Convert a result to a JSON object that `decode_result` accepts."""
+def result_json(result: KvResult) -> Json:
+    """The inverse of `read_result`."""
     match result:
-        case Stored():
+        case Done():
             return {"done": True}
         case Value(value):
-            return {"value": value_to_json(value)}
-        case Deleted(existed):
-            return {"existed": existed}
-        case CompareFailed(existed):
-            return {"done": False, "existed": existed}
+            return {"value": value_json(value)}
+        case Deleted(was_there):
+            return {"was_there": was_there}
+        case Different(was_there):
+            return {"done": False, "was_there": was_there}
         case Page(pairs, more):
-            return {"pairs": [[key, value_to_json(value)] for key, value in pairs], "more": more}
-        case InvalidArgument(error):
+            return {"pairs": [[key, value_json(value)] for key, value in pairs], "more": more}
+        case Denied(error):
             return {"error": error}
 
 
-def decode_op(raw: bytes) -> KvOp:
-    """Decode an operation from JSON.
+def read_op(raw: bytes) -> KvOp:
+    """Decode an operation.
 
     Raises:
-        msgspec.DecodeError: `raw` is not a valid operation.
+        msgspec.DecodeError: it is none.
     """
-    fields = _decode_op_json(raw)
-    match fields.kind:
+    line = _read_op_line(raw)
+    match line.kind:
         case "get":
-            return Get(fields.key)
+            return Get(line.key)
         case "put":
-            return Put(fields.key, _decode_required_value(fields.value))
+            return Put(line.key, _needed(line.value))
         case "delete":
-            return Delete(fields.key)
+            return Delete(line.key)
         case "cas":
-            return CompareAndSet(fields.key, _decode_value(fields.expected), _decode_required_value(fields.value))
+            return CompareAndSet(line.key, _bytes(line.expected), _needed(line.value))
         case "list":
-            return msgspec.convert((4, fields.prefix, fields.after, fields.limit), List)
-    raise msgspec.ValidationError(
-        f"unknown operation kind {fields.kind!r}; expected one of get, put, delete, cas, list"
-    )
+            return msgspec.convert((4, line.prefix, line.after, line.limit), List)
+    raise msgspec.ValidationError(f"unknown kind of operation {line.kind!r}; there are get, put, delete, cas, list")
 
 
-def decode_result(raw: bytes) -> KvResult:
-    """Decode a result from JSON.
+def read_result(raw: bytes) -> KvResult:
+    """Decode an answer.
 
     Raises:
-        msgspec.DecodeError: `raw` is not a valid result.
+        msgspec.DecodeError: it is none.
     """
-    fields = _decode_result_json(raw)
-    if fields.error is not None:
-        return InvalidArgument(fields.error)
-    if fields.pairs is not None:
-        return Page(tuple((key, _decode_required_value(value)) for key, value in fields.pairs), fields.more)
-    if not isinstance(fields.value, msgspec.UnsetType):
-        return Value(_decode_value(fields.value))
-    if fields.existed is not None:
-        return Deleted(fields.existed) if fields.done is None else CompareFailed(fields.existed)
-    if fields.done:
-        return Stored()
-    raise msgspec.ValidationError("a result must have one of the fields error, value, done, existed, pairs")
+    line = _read_result_line(raw)
+    if line.error is not None:
+        return Denied(line.error)
+    if line.pairs is not None:
+        return Page(tuple((key, _needed(value)) for key, value in line.pairs), line.more)
+    if not isinstance(line.value, msgspec.UnsetType):
+        return Value(_bytes(line.value))
+    if line.was_there is not None:
+        return Deleted(line.was_there) if line.done is None else Different(line.was_there)
+    if line.done:
+        return Done()
+    raise msgspec.ValidationError("a result needs one of error, value, done, was_there, pairs")
 
 
-def format_bytes(value: bytes) -> str:
-    """Format a value as one line, with Python-style escapes for binary data and control characters."""
+def show(value: bytes) -> str:
+    """A value for people, in one line: text where it is text, else escapes like those of Python."""
     try:
         text = value.decode()
     except UnicodeDecodeError:
         return repr(value)[2:-1]
-    return escape_control_chars(text)
+    return visible(text)
 
 
-def _decode_value(value: Any) -> bytes | None:
+def _bytes(value: Any) -> bytes | None:
     if value is None:
         return None
     if isinstance(value, str):
@@ -161,11 +159,11 @@ def _decode_value(value: Any) -> bytes | None:
     try:
         return b64decode(value.base64, validate=True)
     except ValueError as error:
-        raise msgspec.ValidationError(f"invalid base64 value: {error}") from None
+        raise msgspec.ValidationError(f"a value is not base64: {error}") from None
 
 
-def _decode_required_value(value: Any) -> bytes:
-    decoded = _decode_value(value)
-    if decoded is None:
-        raise msgspec.ValidationError("a required value is missing")
-    return decoded
+def _needed(value: Any) -> bytes:
+    found = _bytes(value)
+    if found is None:
+        raise msgspec.ValidationError("an operation or a pair needs a value")
+    return found

@@ -1,43 +1,43 @@
-"""Inputs to the failover breakdown. All times are in nanoseconds on the clock of the client's history."""
+"""What is known of one wait. All times are nanoseconds of one clock: that of the client's history."""
 
 from dataclasses import dataclass, field
 
-NO_LEADER = -1
-"""Sentinel leader ID for a node that knows of no leader."""
+NOBODY = -1
+"""As a leader: none is known."""
 
 
 @dataclass(frozen=True)
 class Step:
-    """A step in a client's search for an available node. See `docs/linearizability.md`."""
+    """What a client did on its way to a node that answers, see `docs/linearizability.md`."""
 
     time_ns: int
-    action: str
+    what: str
     address: str = ""
     cause: str = ""
 
 
 @dataclass(frozen=True)
-class ClientOutage:
-    """An interval during which a client was waiting for a reply and received none."""
+class Wait:
+    """A time in which a client got no answer although it was waiting for one."""
 
     client: str
     start_ns: int
-    """Time of the previous reply, or of the request if the client was idle before it."""
+    """Its last answer; or its request, when none was under way before."""
     end_ns: int
-    """Time of the reply that ended the outage."""
+    """The next answer."""
     sent_ns: int
-    """Time at which the successful attempt was sent."""
+    """When the copy of the request left that was answered then."""
     steps: tuple[Step, ...] = ()
 
     @property
-    def duration_ns(self) -> int:
-        """The length of the outage."""
+    def length_ns(self) -> int:
+        """How long it took."""
         return self.end_ns - self.start_ns
 
 
 @dataclass(frozen=True)
 class Event:
-    """A node event, as reported by the `/events` endpoint."""
+    """Something that happened at a node, in the words of /events."""
 
     time_ns: int
     node: int
@@ -49,23 +49,23 @@ class Event:
 
 @dataclass(frozen=True)
 class Fault:
-    """An injected fault, which took effect at some point between `start_ns` and `done_ns`."""
+    """What broke the cluster. It struck somewhere between two moments: a command needs a while for what it does."""
 
-    start_ns: int
+    begun_ns: int
     done_ns: int
     nodes: frozenset[int] = frozenset()
-    """IDs of the affected nodes."""
+    """Which nodes were struck."""
 
 
 @dataclass(frozen=True)
-class OutageContext:
-    """A client outage and the data needed to explain it."""
+class Facts:
+    """Everything that is known of one wait."""
 
-    outage: ClientOutage
+    wait: Wait
     events: tuple[Event, ...]
-    """Events from all nodes, in time order."""
+    """Of all nodes, in the order of time."""
     fault: Fault | None = None
     uncertainty_ns: int = 0
-    """Maximum error of node clocks relative to the client's clock, after offset correction."""
+    """By how much the clocks of nodes may differ from the client's, after correction."""
     addresses: dict[str, int] = field(default_factory=dict)
-    """Node IDs by address, for use in descriptions."""
+    """Whose address is whose, for texts."""

@@ -1,1 +1,1 @@
-"""Failure and leader detectors shared by the engines."""
+"""Who is alive, and whom to follow. Shared by all engines."""

@@ -1,9 +1,7 @@
-"""EPaxos messages.
+"""The messages of EPaxos. `replica` and `slot` name an instance: cell `slot` of the column of replica number `replica`
+(its place in the sorted list of members, from 0). `sender` is the node that speaks; the network checks it.
 
-`replica` and `slot` identify an instance, where `replica` is the command leader's index in the sorted member list.
-`sender` is a node ID, which the transport verifies.
-
-Ballot 0 belongs to the command leader. A recovering node uses `counter * ROUND_STRIDE + node ID`.
+Ballot 0 of an instance belongs to its owner; every other one is counter * ROUND_STRIDE + id of the node that recovers.
 """
 
 from typing import Annotated
@@ -11,29 +9,29 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
-from paxos_twisted.common.limits import EPAXOS_FETCH_RANGES_MAX, NODES_MAX
+from paxos_twisted.common.limits import EPAXOS_ASK_RANGES_MAX, NODES_MAX
 from paxos_twisted.common.types import NodeId, Slot
 
-ReplicaIndex = Annotated[int, Meta(ge=0, le=NODES_MAX - 1)]
-SlotNumber = Annotated[Slot, Meta(ge=0, le=2**60)]
-SlotOrNoSlot = Annotated[Slot, Meta(ge=-1, le=2**60)]
-Deps = Annotated[tuple[SlotOrNoSlot, ...], Meta(min_length=1, max_length=NODES_MAX)]
-"""For each replica, the highest slot depended on, or -1 for none. All lower slots are included [EP 4.3]."""
+Replica = Annotated[int, Meta(ge=0, le=NODES_MAX - 1)]
+Number = Annotated[Slot, Meta(ge=0, le=2**60)]
+Reach = Annotated[Slot, Meta(ge=-1, le=2**60)]
+Deps = Annotated[tuple[Reach, ...], Meta(min_length=1, max_length=NODES_MAX)]
+"""For each column the highest slot that is depended on, and with it all slots below; -1: none. [EP 4.3]"""
 Seq = Annotated[int, Meta(ge=0, le=2**60)]
-"""The sort key within a strongly connected component. Only no-ops use 0."""
+"""Orders the instances of a strongly connected component; 0 belongs to no-ops alone."""
 Ballot = Annotated[int, Meta(ge=0, le=2**60)]
 Count = Annotated[int, Meta(ge=1)]
 
 NONE, PREACCEPTED, ACCEPTED, COMMITTED, EXECUTED = range(5)
-"""Instance statuses, in the order in which they are reached."""
+"""Status of an instance; it never falls."""
 
 
 class PreAccept(msgspec.Struct, array_like=True, tag=40, frozen=True, gc=False):
-    """The command leader's proposal, with the dependencies that it knows of [EP Fig. 2, phase 1]."""
+    """The owner proposes commands with the dependencies that it knows of. [EP Fig. 2, phase 1]"""
 
     sender: NodeId
-    replica: ReplicaIndex
-    slot: SlotNumber
+    replica: Replica
+    slot: Number
     deps: Deps
     seq: Seq
     body: bytes
@@ -42,86 +40,86 @@ class PreAccept(msgspec.Struct, array_like=True, tag=40, frozen=True, gc=False):
 
 
 class PreAcceptReply(msgspec.Struct, array_like=True, tag=41, frozen=True, gc=False):
-    """A pre-accept vote, with attributes raised to cover the sender's known conflicts. It never changes."""
+    """I keep the instance, with what I know of besides. The first answer is final."""
 
     sender: NodeId
-    replica: ReplicaIndex
-    slot: SlotNumber
+    replica: Replica
+    slot: Number
     deps: Deps
     seq: Seq
 
 
 class Accept(msgspec.Struct, array_like=True, tag=42, frozen=True, gc=False):
-    """A request to accept a value in `ballot` [EP Fig. 2, phase 2; EP* Fig. 3]."""
+    """Accept this value in `ballot`. [EP Fig. 2, phase 2; EP* Fig. 3]"""
 
     sender: NodeId
-    replica: ReplicaIndex
-    slot: SlotNumber
+    replica: Replica
+    slot: Number
     ballot: Ballot
     deps: Deps
     seq: Seq
     body: bytes | None = None
-    """The encoded commands, or None if the receiver has pre-accepted them."""
+    """None: the commands of the PreAccept that the receiver has answered."""
     count: Count = 1
 
 
 class AcceptReply(msgspec.Struct, array_like=True, tag=43, frozen=True, gc=False):
-    """A vote for the value proposed in `ballot`."""
+    """I have accepted what `ballot` proposed."""
 
     sender: NodeId
-    replica: ReplicaIndex
-    slot: SlotNumber
+    replica: Replica
+    slot: Number
     ballot: Ballot
 
 
 class Commit(msgspec.Struct, array_like=True, tag=44, frozen=True, gc=False):
-    """The committed value of an instance, which is valid regardless of ballot."""
+    """This is decided, in whatever ballot."""
 
     sender: NodeId
-    replica: ReplicaIndex
-    slot: SlotNumber
+    replica: Replica
+    slot: Number
     deps: Deps
     seq: Seq
     body: bytes | None = None
-    """The encoded commands, or None if the receiver has pre-accepted them."""
+    """None: the commands of the PreAccept that the receiver has answered."""
     count: Count = 1
 
 
 class Prepare(msgspec.Struct, array_like=True, tag=45, frozen=True, gc=False):
-    """A request to join a recovery ballot and report the instance's state [EP* Fig. 3, Recover]."""
+    """I recover this instance: join my ballot and say what you know of it. [EP* Fig. 3, Recover]"""
 
     sender: NodeId
-    replica: ReplicaIndex
-    slot: SlotNumber
+    replica: Replica
+    slot: Number
     ballot: Ballot
 
 
 class PrepareReply(msgspec.Struct, array_like=True, tag=46, frozen=True, gc=False):
-    """A promise for `ballot`, with the sender's state for the instance [EP* Fig. 3, RecoverOK]."""
+    """I have joined `ballot`; this is what I know. [EP* Fig. 3, RecoverOK]"""
 
     sender: NodeId
-    replica: ReplicaIndex
-    slot: SlotNumber
+    replica: Replica
+    slot: Number
     ballot: Ballot
     status: Annotated[int, Meta(ge=NONE, le=COMMITTED)]
     vbal: Ballot
-    """The ballot in which `(body, deps, seq)` was accepted, as opposed to the highest ballot joined."""
+    """The ballot in which (body, deps, seq) was accepted. The one that was joined says nothing about values."""
     deps: Deps
     seq: Seq
     body: bytes
-    """The encoded commands, which are empty if the status is `NONE`."""
+    """Empty when the status is NONE."""
     count: Annotated[int, Meta(ge=0)]
     init_deps: Deps
-    """The dependencies originally proposed or since validated. Only meaningful if the status is `PREACCEPTED`."""
+    """What the owner had sent, or a recovery has validated; with `init_seq`. Meaningful when PREACCEPTED."""
     init_seq: Seq
 
 
 class Validate(msgspec.Struct, array_like=True, tag=47, frozen=True, gc=False):
-    """A request for conflicts that could rule out a fast-path commit of this value [EP* Fig. 3]."""
+    """These commands may have been committed with the owner's own dependencies. What speaks against it? [EP* Fig. 3]"""
 
     sender: NodeId
-    replica: ReplicaIndex
-    slot: SlotNumber
+    replica: Replica
+    slot: Number
     ballot: Ballot
     deps: Deps
     seq: Seq
@@ -130,100 +128,101 @@ class Validate(msgspec.Struct, array_like=True, tag=47, frozen=True, gc=False):
 
 
 class Conflict(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """An instance that interferes with the one being validated, with no known dependency either way."""
+    """An interfering instance of which neither depends on the other, as far as the one who reports it knows."""
 
-    replica: ReplicaIndex
-    slot: SlotNumber
+    replica: Replica
+    slot: Number
     committed: bool
 
 
 class ValidateReply(msgspec.Struct, array_like=True, tag=48, frozen=True, gc=False):
-    """All conflicts that the sender knows of for the validated value."""
+    """All that I know to speak against it."""
 
     sender: NodeId
-    replica: ReplicaIndex
-    slot: SlotNumber
+    replica: Replica
+    slot: Number
     ballot: Ballot
     conflicts: tuple[Conflict, ...]
 
 
 class Waiting(msgspec.Struct, array_like=True, tag=49, frozen=True, gc=False):
-    """A notice that a recovery is blocked, and that `votes` replicas pre-accepted its value unchanged [EP* Fig. 3]."""
+    """My recovery of this instance waits for others; `votes` replicas had pre-accepted it unchanged. [EP* Fig. 3]"""
 
     sender: NodeId
-    replica: ReplicaIndex
-    slot: SlotNumber
+    replica: Replica
+    slot: Number
     votes: Annotated[int, Meta(ge=0, le=NODES_MAX)]
 
 
 class Preempted(msgspec.Struct, array_like=True, tag=50, frozen=True, gc=False):
-    """A hint that `ballot` is lower than the one that the sender has `joined`. It never counts as a vote."""
+    """A hint, never a vote: your `ballot` is lower than the one that I have joined."""
 
     sender: NodeId
-    replica: ReplicaIndex
-    slot: SlotNumber
+    replica: Replica
+    slot: Number
     ballot: Ballot
     joined: Ballot
 
 
 class Heartbeat(msgspec.Struct, array_like=True, tag=51, frozen=True, gc=False):
-    """A liveness probe that carries the sender's progress vectors."""
+    """Are you there? And how I am."""
 
     sender: NodeId
     stamp: int
     """The sender's engine time (ms), echoed in the reply."""
     executed: Deps
-    """The end of the sender's durably executed prefix in each log."""
+    """Per column: everything up to here is executed at the sender."""
     settled: Deps
-    """The minimum dependencies of the sender's new instances. See `paxos_twisted.consensus.epaxos.conflicts`."""
+    """Per column: the sender's new instances depend at least on this, see
+    `paxos_twisted.consensus.epaxos.conflicts`."""
     promised: Deps
-    """The minimum dependencies that the sender pre-accepts unchanged."""
+    """Per column: the sender votes for nothing with less unchanged."""
     highest: Deps
-    """The highest slot that the sender has seen in each log."""
+    """Per column: the highest slot that the sender knows of."""
     lag_ms: int
-    """Age of the sender's oldest pending write, or 0 if there is none."""
+    """Age of the sender's oldest unfinished write, 0 when all is written."""
 
 
 class HeartbeatReply(msgspec.Struct, array_like=True, tag=52, frozen=True, gc=False):
-    """A heartbeat acknowledgment, which proves that the link works in both directions."""
+    """I am here, and I heard you: the link works in both directions."""
 
     sender: NodeId
     stamp: int
 
 
-class FetchCommits(msgspec.Struct, array_like=True, tag=53, frozen=True, gc=False):
-    """A request for the commits in `ranges`. The reply is a series of Commits or a snapshot offer."""
+class Ask(msgspec.Struct, array_like=True, tag=53, frozen=True, gc=False):
+    """Tell me the decisions that you know among these; Commits follow, or a snapshot."""
 
     sender: NodeId
-    ranges: Annotated[tuple[tuple[ReplicaIndex, SlotNumber, SlotNumber], ...], Meta(max_length=EPAXOS_FETCH_RANGES_MAX)]
-    """Tuples of `(replica, start, stop)`, where `stop` is exclusive."""
+    wanted: Annotated[tuple[tuple[Replica, Number, Number], ...], Meta(max_length=EPAXOS_ASK_RANGES_MAX)]
+    """(replica, start, stop): the slots [start, stop) of a column."""
     executed: Deps
-    """The sender's highest executed slot in each log, which any offered snapshot must cover."""
+    """A snapshot must cover this: what the sender has executed, up to the highest slot of each column."""
 
 
-class Compacted(msgspec.Struct, array_like=True, tag=54, frozen=True, gc=False):
-    """A notice that an instance is executed and compacted. It must never be reported as unseen [rule 77]."""
+class Collected(msgspec.Struct, array_like=True, tag=54, frozen=True, gc=False):
+    """This instance is executed here, and forgotten: take a snapshot. Never "not seen". [rule 77]"""
 
     sender: NodeId
-    replica: ReplicaIndex
-    slot: SlotNumber
+    replica: Replica
+    slot: Number
 
 
-class HighestInstanceQuery(msgspec.Struct, array_like=True, tag=55, frozen=True, gc=False):
-    """A request for the highest known slots, sent by a replica that has lost votes. See `corruption_recovery`."""
+class Census(msgspec.Struct, array_like=True, tag=55, frozen=True, gc=False):
+    """I cannot read all that I had answered: which instances have you heard of? See `silence`."""
 
     sender: NodeId
     nonce: int
-    """A random number chosen when the sender started."""
+    """Drawn at the start of the sender."""
 
 
-class HighestInstanceReply(msgspec.Struct, array_like=True, tag=56, frozen=True, gc=False):
-    """The reply to a `HighestInstanceQuery`."""
+class CensusReply(msgspec.Struct, array_like=True, tag=56, frozen=True, gc=False):
+    """These, and all below."""
 
     sender: NodeId
     nonce: int
     highest: Deps
-    """The highest slot that the sender has seen in each log."""
+    """Per column the highest slot."""
 
 
 Message = (
@@ -240,8 +239,8 @@ Message = (
     | Preempted
     | Heartbeat
     | HeartbeatReply
-    | FetchCommits
-    | Compacted
-    | HighestInstanceQuery
-    | HighestInstanceReply
+    | Ask
+    | Collected
+    | Census
+    | CensusReply
 )

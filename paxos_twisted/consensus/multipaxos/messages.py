@@ -1,6 +1,6 @@
-"""Multi-Paxos messages. Each Accept, Learn or Vote applies to a run of consecutive slots in one round.
+"""The messages of Multi-Paxos. One Accept, Learn or Vote speaks of a run of consecutive slots in one round.
 
-The transport verifies `sender` against the authenticated connection. Section numbers refer to Paxos Made Simple.
+`sender` is the node that speaks; the network checks it against the authenticated connection.
 """
 
 from typing import Annotated
@@ -9,151 +9,151 @@ import msgspec
 from msgspec import Meta
 
 from paxos_twisted.common.types import NO_NODE, NO_ROUND, NO_SLOT, NodeId, Round, Slot
-from paxos_twisted.consensus.catch_up import CatchUpReply, CatchUpRequest, SlotNumber, SlotOrNoSlot
+from paxos_twisted.consensus.catch_up import CatchUpReply, CatchUpRequest, FromZero, Reached
 from paxos_twisted.protocol.command import cut_run
 
 Count = Annotated[int, Meta(ge=1)]
-RoundNumber = Annotated[Round, Meta(ge=-1, le=2**60)]
+InRound = Annotated[Round, Meta(ge=-1, le=2**60)]
 
 
 class Prepare(msgspec.Struct, array_like=True, tag=1, frozen=True, gc=False):
-    """A request for a promise that covers all slots from `slot` onward [2.2 phase 1a; section 3]."""
+    """Ask for a promise for every slot from `slot` on. [Paxos Made Simple, 2.2 phase 1a and section 3]"""
 
     sender: NodeId
-    slot: SlotNumber
-    """The first slot after the sender's decided prefix (`adu + 1`)."""
-    crnd: RoundNumber
+    slot: FromZero
+    """The first slot after the highest consecutively decided one (adu + 1)."""
+    crnd: InRound
 
 
 class Vote(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """An acceptor's vote in round `vrnd` for the `count` slots starting at `slot`."""
+    """What an acceptor voted for in the slots `slot` … `slot + count - 1`, in round `vrnd`."""
 
-    slot: SlotNumber
-    vrnd: RoundNumber
+    slot: FromZero
+    vrnd: InRound
     vval: bytes
     count: Count = 1
 
-    def split(self, boundary: Slot) -> "tuple[Vote, Vote]":
-        """Split the vote in two, with the second part starting at `boundary`."""
-        below, above = cut_run(self.vval, self.count, boundary - self.slot)
-        head_count = boundary - self.slot
-        return Vote(self.slot, self.vrnd, below, head_count), Vote(boundary, self.vrnd, above, self.count - head_count)
+    def cut(self, at: Slot) -> "tuple[Vote, Vote]":
+        """The votes below slot `at` and from it on."""
+        below, above = cut_run(self.vval, self.count, at - self.slot)
+        head = at - self.slot
+        return Vote(self.slot, self.vrnd, below, head), Vote(at, self.vrnd, above, self.count - head)
 
 
 class Promise(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False):
-    """A promise not to vote in any round below `rnd`, with the sender's earlier votes [2.2 phase 1b]."""
+    """I shall vote in no round below `rnd`; these are my votes so far. [2.2 phase 1b]"""
 
     to: NodeId
     sender: NodeId
-    rnd: RoundNumber
+    rnd: InRound
     votes: tuple[Vote, ...]
-    """All votes from `Prepare.slot` onward in slot order, including those for decided slots."""
-    first: SlotNumber = 0
-    """The sender's first uncompacted slot. All earlier slots are decided."""
+    """Every slot >= Prepare.slot that the acceptor voted in, by increasing slot, decided ones too."""
+    first: FromZero = 0
+    """The acceptor remembers its votes from this slot on; those below are truncated, all decided."""
 
 
 class Accept(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False):
-    """A request to vote for a run of values starting at `slot` [2.2 phase 2a]."""
+    """Ask acceptors to vote for a run of values from `slot` on. [2.2 phase 2a]"""
 
     sender: NodeId
-    slot: SlotNumber
-    rnd: RoundNumber
+    slot: FromZero
+    rnd: InRound
     values: bytes
     """Encoded commands, exactly as they arrived."""
     count: Count = 1
-    adu: SlotOrNoSlot = NO_SLOT
-    """The leader's decided prefix, piggybacked to save a `Decided` message."""
+    adu: Reached = NO_SLOT
+    """Every slot up to here is decided, as `Decided` says."""
 
-    def split(self, boundary: Slot) -> "tuple[Accept, Accept]":
-        """Split the request in two, with the second part starting at `boundary`."""
-        below, above = cut_run(self.values, self.count, boundary - self.slot)
-        head_count = boundary - self.slot
+    def cut(self, at: Slot) -> "tuple[Accept, Accept]":
+        """The requests for the slots below `at` and from it on."""
+        below, above = cut_run(self.values, self.count, at - self.slot)
+        head = at - self.slot
         return (
-            Accept(self.sender, self.slot, self.rnd, below, head_count, self.adu),
-            Accept(self.sender, boundary, self.rnd, above, self.count - head_count, self.adu),
+            Accept(self.sender, self.slot, self.rnd, below, head, self.adu),
+            Accept(self.sender, at, self.rnd, above, self.count - head, self.adu),
         )
 
 
 class Learn(msgspec.Struct, array_like=True, tag=4, frozen=True, gc=False):
-    """A notice that the sender has voted for these slots in round `rnd` [2.2 phase 2b; 2.3].
+    """I have voted for these slots in round `rnd`. [2.2 phase 2b; 2.3]
 
-    `values` is omitted on the wire, because the round and slot identify the values in the Accept.
+    On the wire `values` is left out: the round and the slot determine the value, and learners have it from the Accept.
     """
 
     sender: NodeId
-    slot: SlotNumber
-    rnd: RoundNumber
+    slot: FromZero
+    rnd: InRound
     values: bytes | None = None
     count: Count = 1
 
 
 class Reject(msgspec.Struct, array_like=True, tag=5, frozen=True, gc=False):
-    """A rejection with the sender's promised round and `adu`. It is only a hint and never counts as a vote."""
+    """A hint, never a vote: your round is too low (`rnd` is promised), or you are behind (`adu` is decided)."""
 
     sender: NodeId
-    rnd: RoundNumber
-    adu: SlotOrNoSlot
+    rnd: InRound
+    adu: Reached
 
 
-class PreVote(msgspec.Struct, array_like=True, tag=6, frozen=True, gc=False):
-    """A request for support, sent before the candidate increments its round [Raft dissertation, 9.6]."""
-
-    sender: NodeId
-    campaign_id: int
-    """An ID that matches replies to this campaign."""
-    adu: SlotOrNoSlot
-
-
-class PreVoteReply(msgspec.Struct, array_like=True, tag=7, frozen=True, gc=False):
-    """The reply to a `PreVote`."""
+class AskFollow(msgspec.Struct, array_like=True, tag=6, frozen=True, gc=False):
+    """Would you follow me? No round has grown. [Raft dissertation, 9.6: pre-vote]"""
 
     sender: NodeId
-    campaign_id: int
+    campaign: int
+    """Tells the answers of one campaign from those of another."""
+    adu: Reached
+
+
+class WouldFollow(msgspec.Struct, array_like=True, tag=7, frozen=True, gc=False):
+    """The answer to AskFollow."""
+
+    sender: NodeId
+    campaign: int
     granted: bool
     leader: NodeId
-    """The sender's current leader, or `NO_NODE`."""
-    rnd: RoundNumber
-    adu: SlotOrNoSlot
+    """Whom I follow instead; NO_NODE if nobody."""
+    rnd: InRound
+    adu: Reached
 
 
 class HeartbeatRequest(msgspec.Struct, array_like=True, tag=8, frozen=True, gc=False):
-    """A liveness probe that carries the sender's progress and leadership status."""
+    """Are you there? And how I am."""
 
     sender: NodeId
     stamp: int
     """Sender's engine time (ms), echoed in the reply."""
-    leader_rnd: RoundNumber
-    """The round in which the sender is the leader, or `NO_ROUND`."""
-    adu: SlotOrNoSlot
-    first: SlotOrNoSlot
-    """The first slot that the sender can serve from its log."""
+    leading: InRound
+    """The round in which the sender leads (phase 1 done), or NO_ROUND."""
+    adu: Reached
+    first: Reached
+    """First slot whose decision the sender can still tell from its log."""
     lag_ms: int
-    """Age of the sender's oldest pending write, or 0 if there is none."""
+    """Disk progress: age of the sender's oldest unfinished write, 0 when all is written."""
 
 
 class HeartbeatReply(msgspec.Struct, array_like=True, tag=9, frozen=True, gc=False):
-    """A heartbeat acknowledgment, which proves that the link works in both directions."""
+    """I am here, and I heard you: the link works in both directions."""
 
     sender: NodeId
     stamp: int
-    adu: SlotOrNoSlot
-    first: SlotOrNoSlot
+    adu: Reached
+    first: Reached
     lag_ms: int
 
 
 class Resign(msgspec.Struct, array_like=True, tag=12, frozen=True, gc=False):
-    """A notice that the leader of `rnd` has stepped down, so an election can start immediately."""
+    """I led in `rnd` and no longer do; somebody else should, now."""
 
     sender: NodeId
-    rnd: RoundNumber
+    rnd: InRound
 
 
 class Decided(msgspec.Struct, array_like=True, tag=13, frozen=True, gc=False):
-    """The leader's notice that all slots up to `adu` are decided, with any values that it proposed in `rnd`."""
+    """I lead in `rnd`; every slot up to `adu` is decided: where I have proposed in `rnd`, with the value proposed."""
 
     sender: NodeId
-    rnd: RoundNumber
-    adu: SlotOrNoSlot
+    rnd: InRound
+    adu: Reached
 
 
 Message = (
@@ -162,8 +162,8 @@ Message = (
     | Accept
     | Learn
     | Reject
-    | PreVote
-    | PreVoteReply
+    | AskFollow
+    | WouldFollow
     | HeartbeatRequest
     | HeartbeatReply
     | CatchUpRequest
@@ -174,21 +174,19 @@ Message = (
 
 
 class Decision(msgspec.Struct, frozen=True, gc=False):
-    """The values decided for the `count` slots starting at `slot`."""
+    """The values decided for the slots `slot` … `slot + count - 1`."""
 
     value: bytes
     slot: Slot
     count: int = 1
     rnd: Round = NO_ROUND
-    """The round in which the values were decided, or `NO_ROUND` if they came from catch-up."""
+    """The round whose quorum we saw; NO_ROUND when a peer told us."""
 
-    def split(self, boundary: Slot) -> "tuple[Decision, Decision]":
-        """Split the decision in two, with the second part starting at `boundary`."""
-        head_count = boundary - self.slot
-        below, above = cut_run(self.value, self.count, head_count)
-        return Decision(below, self.slot, head_count, self.rnd), Decision(
-            above, boundary, self.count - head_count, self.rnd
-        )
+    def cut(self, at: Slot) -> "tuple[Decision, Decision]":
+        """The decisions below slot `at` and from it on."""
+        head = at - self.slot
+        below, above = cut_run(self.value, self.count, head)
+        return Decision(below, self.slot, head, self.rnd), Decision(above, at, self.count - head, self.rnd)
 
 
 __all__ = [
@@ -196,6 +194,7 @@ __all__ = [
     "NO_ROUND",
     "NO_SLOT",
     "Accept",
+    "AskFollow",
     "CatchUpReply",
     "CatchUpRequest",
     "Decided",
@@ -204,11 +203,10 @@ __all__ = [
     "HeartbeatRequest",
     "Learn",
     "Message",
-    "PreVote",
-    "PreVoteReply",
     "Prepare",
     "Promise",
     "Reject",
     "Resign",
     "Vote",
+    "WouldFollow",
 ]

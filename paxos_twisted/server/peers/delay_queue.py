@@ -1,42 +1,42 @@
-"""Timer queue for messages that fault injection delays."""
+"""Messages that the fault layer lets wait."""
 
 import heapq
 from collections.abc import Callable
 from typing import Generic, TypeVar
 
-from paxos_twisted.common.limits import FAULT_DELAYED_MESSAGES_MAX
+from paxos_twisted.common.limits import FAULT_MESSAGES_HELD_MAX
 from paxos_twisted.transport.interfaces import Clock, DelayedCall
 
 Item = TypeVar("Item")
 
 
-class DelayQueue(Generic[Item]):
-    """Queue that passes each item to `release` when it is due. Items with equal due times keep their order."""
+class HeldMessages(Generic[Item]):
+    """Hands each message to `release` when it is due; those due in the same millisecond in the order of sending."""
 
     def __init__(self, clock: Clock, release: Callable[[Item], None]) -> None:
         self._clock = clock
         self._release = release
         self._heap: list[tuple[int, int, Item]] = []
-        self._sequence = 0
+        self._number = 0
         self._timer: DelayedCall | None = None
 
     def now_ms(self) -> int:
-        """Return the current time in milliseconds, on the clock that `schedule` uses."""
+        """The clock that `hold` means, in milliseconds."""
         return int(self._clock.seconds() * 1000)
 
-    def schedule(self, due_ms: int, item: Item) -> bool:
-        """Schedule an item for `due_ms`, or drop it and return False if the queue is full."""
-        if len(self._heap) >= FAULT_DELAYED_MESSAGES_MAX:
+    def hold(self, due_ms: int, item: Item) -> bool:
+        """Keep a message until `due_ms`. False: too many are waiting already, it is not kept."""
+        if len(self._heap) >= FAULT_MESSAGES_HELD_MAX:
             return False
-        self._sequence += 1
-        entry = (due_ms, self._sequence, item)
+        self._number += 1
+        entry = (due_ms, self._number, item)
         heapq.heappush(self._heap, entry)
         if self._heap[0] is entry:
             self._set_timer()
         return True
 
     def release_due(self) -> None:
-        """Release all due items. Call this before sending an undelayed message, to preserve ordering."""
+        """Release what is due. To be called also before a message passes that is not held."""
         if not self._heap:
             return
         now = self.now_ms()
@@ -45,13 +45,13 @@ class DelayQueue(Generic[Item]):
         self._set_timer()
 
     def release_all(self) -> None:
-        """Release all items immediately."""
+        """Release everything: the faults have been taken out."""
         while self._heap:
             self._release(heapq.heappop(self._heap)[2])
         self._set_timer()
 
     def clear(self) -> None:
-        """Discard all items."""
+        """Forget everything."""
         self._heap.clear()
         self._set_timer()
 

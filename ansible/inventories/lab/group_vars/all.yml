@@ -1,15 +1,15 @@
 ---
-# Common cluster settings. Each role's README describes the rest.
+# Settings of your cluster. These are the ones that people change; all others: roles/*/meta/argument_specs.yml.
 cluster_name: lab
 
-# default: pipelined proposals and a stable leader. lab: the course's rules (one slot at a time; the highest ID leads).
+# default: fast, a working leader stays. lab: the rules of the university lab (one slot at a time, highest id leads).
 cluster_profile: default
 
-# log: every read occupies a slot, as the course requires. read-index: reads bypass the log, which is faster.
-cluster_read_mode: log
+# Every request takes a slot, as the university lab counts them. false: reads take none, which is faster.
+cluster_reads_take_slots: true
 
-# repo: install from Grafana's package repository. file: install grafana_package_file.
-# existing: add the dashboards to your own Grafana. none: only write the provisioning files.
+# How Grafana gets onto the monitor. repo: from the vendor's package repository. file: from a package that you have
+# downloaded (grafana_package_file). existing: it is there already. none: only put the provisioning files in place.
 grafana_install_method: repo
 
 # If the hosts already run these services, add the cluster to them instead. See the README of each role.

@@ -3,12 +3,12 @@ argument_specs:
   main:
     short_description: Schedule backups and test restores with systemd timers
     options:
-      backup_dir:
+      backup_folder:
         type: path
         description: Directory that stores the backups. Prefer a mount of remote storage.
-      backup_schedule:
+      backup_calendar:
         type: str
         description: Backup schedule, in systemd's OnCalendar format. PaxosBackupOld fires unless backups run at least daily.
-      backup_retention_count:
+      backup_keep:
         type: int
         description: Number of backups to retain.

@@ -1,7 +1,7 @@
 ---
 - name: Remove the cluster's certificates
   ansible.builtin.file:
-    path: "{{ cluster_cert_dir }}"
+    path: "{{ cluster_certs }}"
     state: absent
   become: false
   delegate_to: localhost

@@ -31,7 +31,7 @@ argument_specs:
       grafana_anonymous:
         type: bool
         description: Whether visitors can view dashboards and query metrics without logging in.
-      grafana_config_dir:
+      grafana_folder:
         type: path
         description: Grafana's configuration directory.
       grafana_prometheus_url:

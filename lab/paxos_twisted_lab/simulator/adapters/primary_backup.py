@@ -1,11 +1,15 @@
-"""The simulator adapter and invariant checker for primary-backup replication.
+"""Primary-backup in the simulator: one primary in each view, nothing acknowledged that the whole view does not hold.
 
-* Agreement: a slot is applied only when it is durable on all members of a view, and later primaries preserve it.
-* Unique proposals: each view number has one view and one primary incarnation, which assigns one command per slot.
-* Promise integrity: acknowledgments reflect durable state, a node's durable view number never decreases, and it stores
-  no entries from older views.
+AGR is broken when a slot is applied that not all members of a view hold durably, as its primary gave it; when a later
+primary gives another command to it, or begins without it.
 
-The embedded view log is checked with the Multi-Paxos invariants.
+ONE is broken by two views of one epoch; by somebody else than its primary who speaks for an epoch, or by another
+incarnation of it; by two commands in one (slot, epoch).
+
+PRO is broken by an acknowledgement of what is not durable; when the durable epoch of a node falls; when it holds what
+the primary of an older one gave.
+
+The view log inside is Multi-Paxos and is checked as such.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -16,70 +20,52 @@ import msgspec
 
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.detectors.failure import DELAY_GROWTH_MAX
-from paxos_twisted.consensus.primary_backup.messages import (
-    Ack,
-    Commit,
-    Deposed,
-    Heartbeat,
-    NewView,
-    Update,
-    ViewLogMessage,
-)
+from paxos_twisted.consensus.primary_backup.messages import Ack, Commit, Deposed, NewView, Standing, Update, ViewPart
 from paxos_twisted.consensus.primary_backup.replica import PrimaryBackup
 from paxos_twisted.consensus.primary_backup.settings import SAFE, Settings
-from paxos_twisted.consensus.primary_backup.view import View, ViewNumber
-from paxos_twisted.consensus.records import (
-    AppendRecord,
-    Record,
-    ViewEnteredRecord,
-    ViewLogRecord,
-    ViewSnapshotRecord,
-    VoteRecord,
-)
+from paxos_twisted.consensus.primary_backup.view import Epoch, View
+from paxos_twisted.consensus.records import Entered, Held, Record, ViewKept, ViewLog, Voted
 from paxos_twisted.protocol.client import Reply
-from paxos_twisted.protocol.command import Reconfiguration, split_run
+from paxos_twisted.protocol.command import Seal, split_run
 from paxos_twisted.statemachine.application import Application
-from paxos_twisted_lab.simulator.adapters.base import EngineAdapter
+from paxos_twisted_lab.simulator.adapters.base import Subject
 from paxos_twisted_lab.simulator.adapters.multipaxos import SETTINGS as VIEW_SETTINGS
 from paxos_twisted_lab.simulator.adapters.multipaxos import MultiPaxosInvariants
-from paxos_twisted_lab.simulator.invariants import AnyCommand, InvariantError, Invariants, LogInvariants, encode_command
-from paxos_twisted_lab.simulator.model import ReferenceModel
+from paxos_twisted_lab.simulator.invariants import AnyCommand, Invariants, LogInvariants, Violation, encoded
+from paxos_twisted_lab.simulator.model import Model
 
 if TYPE_CHECKING:
-    from paxos_twisted_lab.simulator.cluster import SimCluster
+    from paxos_twisted_lab.simulator.cluster import Cluster
 
 SETTINGS = Settings(**{name: getattr(VIEW_SETTINGS, name) for name in VIEW_SETTINGS.__struct_fields__})
-"""Simulation settings, copied from those for Multi-Paxos."""
+"""As for Multi-Paxos."""
 
 
 class ViewLogInvariants(MultiPaxosInvariants):
-    """Checker for the embedded Multi-Paxos instance that decides views."""
+    """Of the Multi-Paxos part that decides views."""
 
-    def check_validity(self, raw: bytes, location: str) -> None:
-        """Skip the validity check, because view changes come from nodes instead of clients."""
+    def check_sent(self, raw: bytes, where: str) -> None:
+        """What is proposed there, the nodes propose themselves."""
 
-    def on_view_snapshot(self, node: NodeId, snapshot: ViewSnapshotRecord) -> None:
-        """Check that a view log snapshot preserves the node's promised round."""
-        view = self.acceptor_views[node]
-        if snapshot.rnd < view.durable_rnd:
-            self.report_rule_breach(
-                f"promise-integrity: the view snapshot of node {node} lowers its promised round from "
-                f"{view.durable_rnd} "
-                f"to {snapshot.rnd}",
-                rounds=[view.durable_rnd, snapshot.rnd],
+    def on_kept(self, node: NodeId, kept: ViewKept) -> None:
+        """A node has forgotten how views were decided, up to a slot."""
+        view = self.voter_views[node]
+        if kept.rnd < view.durable_rnd:
+            self.broken_promise(
+                f"PRO: node {node} forgets that it had promised round {view.durable_rnd}, not {kept.rnd}"
             )
 
     def on_record(self, node: NodeId, record: Record) -> None:
-        """Check a durable record, ignoring old votes that are rewritten during compaction."""
-        is_repeated = isinstance(record, VoteRecord) and all(
+        """As in the base class; but a node that truncates its log writes votes of the past again."""
+        is_repeated = isinstance(record, Voted) and all(
             self.voters.get((slot, record.rnd), 0) >> node & 1
             for slot in range(record.slot, record.slot + record.count)
         )
         if not is_repeated:
             super().on_record(node, record)
 
-    def mark_chosen_as_applied(self) -> None:
-        """Treat the chosen prefix as applied on every node, so that any of them may compact it."""
+    def on_told(self) -> None:
+        """All that is decided without a hole may be applied, and so forgotten, anywhere."""
         slot = -1
         while slot + 1 in self.chosen:
             slot += 1
@@ -88,243 +74,217 @@ class ViewLogInvariants(MultiPaxosInvariants):
 
 
 class PrimaryBackupInvariants(LogInvariants):
-    """Checker for the views and stored entries of a primary-backup cluster."""
+    """Views, and who holds what."""
 
-    def __init__(self, nodes: Sequence[NodeId], model: ReferenceModel, mode: str) -> None:
+    def __init__(self, nodes: Sequence[NodeId], model: Model, mode: str) -> None:
         super().__init__(nodes, model)
         self.is_safe = mode == SAFE
-        self.split_brain_error = ""
-        """In no-partitions mode, the violation that revealed a split brain, or "" if there was none."""
+        self.split = ""
+        """Mode no-partitions: how it showed that two primaries had taken commands."""
         self.view_log = ViewLogInvariants(nodes, model)
-        self.known_views: dict[ViewNumber, View] = {}
-        """Every view seen in a message or record, by number."""
-        self.active_primaries: dict[ViewNumber, NodeId] = {}
-        """The node that announced itself as the active primary of each view."""
-        self.primary_incarnations: dict[ViewNumber, int] = {}
-        """The incarnation of each view's primary."""
-        self.assigned: dict[tuple[Slot, ViewNumber], bytes] = {}
-        """The command assigned to each `(slot, view number)`."""
-        self.stored: dict[NodeId, set[tuple[Slot, ViewNumber]]] = {node: set() for node in nodes}
-        """The entries that each node has ever stored durably. Discarding one does not invalidate its Ack."""
-        self.durable_view_numbers: dict[NodeId, ViewNumber] = dict.fromkeys(nodes, 0)
-        self.inherited_stops: dict[ViewNumber, Slot] = {}
-        """The end (exclusive) of each primary's log when its view began."""
-        self.commit_views: list[ViewNumber] = []
-        """For each slot, the lowest view whose members all stored it when it was first applied."""
-        self._alternative_commit_views: list[list[ViewNumber]] = []
-        """For each slot, later views that could also have committed it, in case a view in between is seen late."""
+        self.epochs: dict[Epoch, View] = {}
+        """Every view that anybody has heard of."""
+        self.served: dict[Epoch, NodeId] = {}
+        """Epoch -> who said that it serves in it."""
+        self.owners: dict[Epoch, int] = {}
+        """Epoch -> incarnation of its primary."""
+        self.given: dict[tuple[Slot, Epoch], bytes] = {}
+        """What the primary of an epoch gave to a slot."""
+        self.held: dict[NodeId, set[tuple[Slot, Epoch]]] = {node: set() for node in nodes}
+        """What each node has ever held durably. (What it throws away later, it has still acknowledged rightly.)"""
+        self.durable_epoch: dict[NodeId, Epoch] = dict.fromkeys(nodes, 0)
+        self.begun: dict[Epoch, Slot] = {}
+        """Epoch -> its primary held the slots below when it began."""
+        self.committed_in: list[Epoch] = []
+        """By slot: the lowest epoch whose view held it when it was applied first."""
+        self._or_in: list[list[Epoch]] = []
+        """By slot: later epochs whose view held it then, too. An epoch in between may be heard of late."""
 
-    def inherit_from(self, previous: Invariants) -> None:
-        """Continue the log of the previous epoch, with no views."""
-        super().inherit_from(previous)
-        self.commit_views = [0] * len(self.commands)
-        self._alternative_commit_views = [[] for _ in self.commands]
+    def go_on(self, before: Invariants) -> None:
+        """As in the base class. Views begin anew."""
+        super().go_on(before)
+        self.committed_in = [0] * len(self.commands)
+        self._or_in = [[] for _ in self.commands]
 
     @property
     def leader_changes(self) -> int:
-        """The number of times that the primary has changed."""
-        primaries = [self.active_primaries[view_number] for view_number in sorted(self.active_primaries)]
-        return sum(previous != current for previous, current in pairwise(primaries))
+        """How often the primary changed."""
+        primaries = [self.served[epoch] for epoch in sorted(self.served)]
+        return sum(before != after for before, after in pairwise(primaries))
 
     def newest_view(self) -> View:
-        """Return the latest view that has had an active primary."""
-        active_views = [view_number for view_number in self.active_primaries if view_number in self.known_views]
-        return self.known_views[max(active_views)] if active_views else View(0, ())
+        """The view of the highest epoch in which somebody serves."""
+        served = [epoch for epoch in self.served if epoch in self.epochs]
+        return self.epochs[max(served)] if served else View(0, ())
 
     def on_started(self, node: NodeId, incarnation: int) -> None:
-        """Record a new incarnation in both this checker and the view log's."""
+        """As in the base class."""
         super().on_started(node, incarnation)
         self.view_log.on_started(node, incarnation)
 
-    # Messages
+    # ---- messages
 
     def on_send(self, node: NodeId, message: Any) -> None:
-        """Check an outgoing message against the sender's durable state and the known views."""
+        """ONE, VAL and PRO for what leaves a node."""
         match message:
             case Update():
-                self._check_primary(node, message.view_number)
-                self._record_assignment(node, message.slot, message.view_number, message.values, message.count)
+                self._own(node, message.epoch)
+                self._give(node, message.slot, message.epoch, message.values, message.count)
             case Ack():
                 self._on_ack(node, message)
             case NewView():
-                self._record_view(message.view)
-                self._check_primary(node, message.view.number)
-                self._check_view_start(message.view.number, message.stop)
+                self._learn(message.view)
+                self._own(node, message.view.epoch)
+                self._begin(message.view.epoch, message.stop)
             case Commit():
-                self._check_primary(node, message.view_number)
-            case Heartbeat() if message.is_serving:
-                self._check_primary(node, message.view_number)
-                self.active_primaries[message.view_number] = node
+                self._own(node, message.epoch)
+            case Standing() if message.serving:
+                self._own(node, message.epoch)
+                self.served[message.epoch] = node
             case Deposed():
-                self._record_view(message.view)
-            case ViewLogMessage():
-                self.view_log.mark_chosen_as_applied()
+                self._learn(message.view)
+            case ViewPart():
+                self.view_log.on_told()
                 self.view_log.on_send(node, message.message)
 
-    def _check_view_start(self, view_number: ViewNumber, stop: Slot) -> None:
-        """Check that a new primary's log includes every slot committed in earlier views."""
-        if view_number in self.inherited_stops:
+    def _begin(self, epoch: Epoch, stop: Slot) -> None:
+        """The primary of `epoch` says what it had when it began."""
+        if epoch in self.begun:
             return
-        self.inherited_stops[view_number] = stop
-        for slot in range(stop, len(self.commit_views)):
-            if self.commit_views[slot] >= view_number:
+        self.begun[epoch] = stop
+        for slot in range(stop, len(self.committed_in)):
+            if self.committed_in[slot] >= epoch:
                 continue
-            later_views = [candidate for candidate in self._alternative_commit_views[slot] if candidate >= view_number]
-            if later_views:  # The slot must have committed in a later view instead.
-                self.commit_views[slot] = later_views[0]
+            later = [other for other in self._or_in[slot] if other >= epoch]
+            if later:  # so not before this one, of which nobody had heard then
+                self.committed_in[slot] = later[0]
             elif self.is_safe:
-                raise InvariantError(
-                    f"agreement: the primary of view {view_number} starts without committed slot {slot}", slots=[slot]
-                )
+                raise Violation(f"AGR: the primary of epoch {epoch} begins without slot {slot}, committed before")
 
-    def _record_view(self, view: View) -> None:
-        existing = self.known_views.setdefault(view.number, view)
-        if existing != view:
-            raise InvariantError(f"uniqueness: two different views have number {view.number} [{existing!r}, {view!r}]")
+    def _learn(self, view: View) -> None:
+        known = self.epochs.setdefault(view.epoch, view)
+        if known != view:
+            raise Violation(f"ONE: there are two views of epoch {view.epoch} [{known!r}, {view!r}]")
 
-    def _check_primary(self, node: NodeId, view_number: ViewNumber) -> None:
-        view = self.known_views.get(view_number)
+    def _own(self, node: NodeId, epoch: Epoch) -> None:
+        view = self.epochs.get(epoch)
         if view is not None and view.primary != node:
-            raise InvariantError(
-                f"uniqueness: node {node} acts as the primary of view {view_number}, but that view is {view!r}"
-            )
+            raise Violation(f"ONE: node {node} speaks as primary of epoch {epoch}, which is that of {view!r}")
         incarnation = self.views[node].incarnation
-        if self.primary_incarnations.setdefault(view_number, incarnation) != incarnation:
-            raise InvariantError(f"uniqueness: node {node} serves in view {view_number} again after a restart")
+        if self.owners.setdefault(epoch, incarnation) != incarnation:
+            raise Violation(f"ONE: node {node} serves in epoch {epoch} again after a restart")
 
-    def _record_assignment(self, node: NodeId, slot: Slot, view_number: ViewNumber, body: bytes, count: int) -> None:
+    def _give(self, node: NodeId, slot: Slot, epoch: Epoch, body: bytes, count: int) -> None:
         for value in split_run(body, count):
-            if self.assigned.setdefault((slot, view_number), value) != value:
-                raise InvariantError(
-                    f"uniqueness: node {node} assigns two commands to slot {slot} in view {view_number}", slots=[slot]
-                )
-            self.check_validity(value, f"slot {slot}, view {view_number}")
-            is_decided = self.is_safe and slot < len(self.commit_views) and self.commit_views[slot] < view_number
-            if is_decided and encode_command(self.commands[slot]) != value:
-                raise InvariantError(
-                    f"agreement: node {node} assigns a different command to committed slot {slot}", slots=[slot]
-                )
+            if self.given.setdefault((slot, epoch), value) != value:
+                raise Violation(f"ONE: node {node} gives two commands to slot {slot} in epoch {epoch}")
+            self.check_sent(value, f"slot {slot}, epoch {epoch}")
+            is_decided = self.is_safe and slot < len(self.committed_in) and self.committed_in[slot] < epoch
+            if is_decided and encoded(self.commands[slot]) != value:
+                raise Violation(f"AGR: node {node} gives another command to slot {slot}, which was committed before")
             slot += 1
 
     def _on_ack(self, node: NodeId, ack: Ack) -> None:
-        if self.durable_view_numbers[node] < ack.view_number:
-            self.report_rule_breach(
-                f"promise-integrity: node {node} acknowledges in view {ack.view_number}, but has only persisted view "
-                f"{self.durable_view_numbers[node]}"
+        if self.durable_epoch[node] < ack.epoch:
+            self.broken_promise(
+                f"PRO: node {node} acknowledges in epoch {ack.epoch}; durably it obeys that of "
+                f"{self.durable_epoch[node]}"
             )
         for slot in range(len(self.commands), ack.slot + 1):
-            if (slot, ack.view_number) not in self.stored[node] and not self._is_committed_after_reconfiguration(slot):
-                self.report_rule_breach(
-                    f"promise-integrity: node {node} acknowledges slot {slot} of view {ack.view_number}, "
-                    "which is not durable",
-                    slots=[slot],
+            if (slot, ack.epoch) not in self.held[node] and not self._is_committed_behind_seal(slot):
+                self.broken_promise(
+                    f"PRO: node {node} acknowledges slot {slot} of epoch {ack.epoch}, which is not durable"
                 )
 
-    def _is_committed_after_reconfiguration(self, slot: Slot) -> bool:
-        """Return whether `slot` committed after a reconfiguration command, and so is never applied."""
+    def _is_committed_behind_seal(self, slot: Slot) -> bool:
+        """Nobody applies such a slot, so it is not among `commands`. But a whole view holds it."""
         last: object = self.commands[-1] if self.commands else None
-        return type(last) is Reconfiguration and any(
-            self._is_stored_by_all(view, slot) for view in self.known_views.values()
-        )
+        return type(last) is Seal and any(self._is_held_by(view, slot) for view in self.epochs.values())
 
-    def _is_stored_by_all(self, view: View, slot: Slot) -> bool:
-        return all((slot, view.number) in self.stored[member] for member in view.members)
+    def _is_held_by(self, view: View, slot: Slot) -> bool:
+        return all((slot, view.epoch) in self.held[member] for member in view.members)
 
-    # Log records
+    # ---- the disk
 
     def on_record(self, node: NodeId, record: Record) -> None:
-        """Check a record that has become durable."""
+        """PRO and AGR for what is durable."""
         match record:
-            case AppendRecord():
-                if record.view_number != self.durable_view_numbers[node]:
-                    self.report_rule_breach(
-                        f"promise-integrity: node {node} stores an entry of view {record.view_number} while in view "
-                        f"{self.durable_view_numbers[node]}"
+            case Held():
+                if record.epoch != self.durable_epoch[node]:
+                    self.broken_promise(
+                        f"PRO: node {node} holds what the primary of epoch {record.epoch} gave, and obeys that of "
+                        f"{self.durable_epoch[node]}"
                     )
-                view = self.known_views[record.view_number]
-                if view.primary == node:  # The local write can precede the Update.
-                    self._record_assignment(node, record.slot, record.view_number, record.values, record.count)
+                view = self.epochs[record.epoch]
+                if view.primary == node:  # to itself: no message need have left yet
+                    self._give(node, record.slot, record.epoch, record.values, record.count)
                 for slot, value in enumerate(split_run(record.values, record.count), record.slot):
-                    if self.assigned.get((slot, record.view_number)) != value:
-                        raise InvariantError(
-                            f"validity: node {node} stores a command in slot {slot} that no primary assigned",
-                            slots=[slot],
-                        )
-                    self.stored[node].add((slot, record.view_number))
-            case ViewEnteredRecord():
-                if record.view_number < self.durable_view_numbers[node]:
-                    self.report_rule_breach(
-                        f"promise-integrity: the durable view of node {node} drops from "
-                        f"{self.durable_view_numbers[node]} to "
-                        f"{record.view_number}",
-                        rounds=[self.durable_view_numbers[node], record.view_number],
+                    if self.given.get((slot, record.epoch)) != value:
+                        raise Violation(f"VAL: node {node} holds in slot {slot} what no primary gave it")
+                    self.held[node].add((slot, record.epoch))
+            case Entered():
+                if record.epoch < self.durable_epoch[node]:
+                    self.broken_promise(
+                        f"PRO: the durable epoch of node {node} falls from {self.durable_epoch[node]} to {record.epoch}"
                     )
-                if record.members:  # Only the view number survives from a corrupt record.
-                    self._record_view(View(record.view_number, record.members, record.nonce))
-                self.durable_view_numbers[node] = record.view_number
-            case ViewLogRecord():
+                if record.members:  # else only the epoch is left of a record that has rotted
+                    self._learn(View(record.epoch, record.members, record.nonce))
+                self.durable_epoch[node] = record.epoch
+            case ViewLog():
                 self.view_log.on_record(node, record.record)
-            case ViewSnapshotRecord():
-                self.view_log.on_view_snapshot(node, record)
+            case ViewKept():
+                self.view_log.on_kept(node, record)
             case _:
                 super().on_record(node, record)
 
-    # Applied commands
+    # ---- applying
 
     def on_applied(self, node: NodeId, slot: Slot, commands: Sequence[AnyCommand], results: list[Any]) -> None:
-        """Check applied commands. In no-partitions mode, record the first violation and stop checking."""
-        if self.split_brain_error:
+        """As in the base class. Mode no-partitions promises nothing once there are two primaries: then that is noted,
+        and nothing is checked any more."""
+        if self.split:
             return
         try:
             super().on_applied(node, slot, commands, results)
-        except InvariantError as violation:
+        except Violation as violation:
             if self.is_safe:
                 raise
-            self.split_brain_error = str(violation)
+            self.split = str(violation)
 
     def on_reply(self, node: NodeId, reply: Reply) -> None:
-        """Check a client reply, unless a split brain has occurred."""
-        if not self.split_brain_error:
+        """As in the base class."""
+        if not self.split:
             super().on_reply(node, reply)
 
     def on_read(self, node: NodeId, slot: Slot, op: Any, client: int, result: Any) -> None:
-        """Check a read in safe mode, where a slot has the same contents on all nodes."""
+        """As in the base class, where one slot is the same on all nodes."""
         if self.is_safe:
             super().on_read(node, slot, op, client, result)
 
-    def check_decided(self, node: NodeId, slot: Slot, command: AnyCommand) -> None:
-        """Check that all members of some view durably store the command."""
-        value = encode_command(command)
-        lowest = self.commit_views[-1] if self.commit_views else 0
-        error_message = f"agreement: node {node} applies slot {slot}, which is not durable on all members of any view"
-        committed: list[ViewNumber] = []
-        for view_number, view in sorted(self.known_views.items()):
-            if (
-                view_number < lowest
-                or self.assigned.get((slot, view_number)) != value
-                or not self._is_stored_by_all(view, slot)
-            ):
+    def check_first(self, node: NodeId, slot: Slot, command: AnyCommand) -> None:
+        """AGR: every member of a view holds it, as the primary of that view gave it."""
+        value = encoded(command)
+        lowest = self.committed_in[-1] if self.committed_in else 0
+        contradiction = f"AGR: node {node} applies slot {slot}; there is no view whose members all hold that"
+        committed: list[Epoch] = []
+        for epoch, view in sorted(self.epochs.items()):
+            if epoch < lowest or self.given.get((slot, epoch)) != value or not self._is_held_by(view, slot):
                 continue
-            # A later primary may have assigned the same command to this slot, through inheritance or a client retry.
-            # The slot was then not necessarily committed in this view.
-            later_views = [
-                number for number, stop in self.inherited_stops.items() if number > view_number and stop <= slot
-            ]
-            if later_views:
-                error_message = (
-                    f"agreement: slot {slot} is committed in view {view_number}, "
-                    f"but view {later_views[0]} started without it"
-                )
+            # A later primary may have given the same command to the same slot, because its client has repeated it or
+            # because it had it from this epoch: then it need not have been committed in this one.
+            later = [begun for begun, stop in self.begun.items() if begun > epoch and stop <= slot]
+            if later:
+                contradiction = f"AGR: slot {slot} is committed in epoch {epoch}, and epoch {later[0]} began without it"
             else:
-                committed.append(view_number)
+                committed.append(epoch)
         if self.is_safe and not committed:
-            raise InvariantError(error_message, slots=[slot])
-        self.commit_views.append(committed[0] if committed else 0)
-        self._alternative_commit_views.append(committed[1:])
+            raise Violation(contradiction)
+        self.committed_in.append(committed[0] if committed else 0)
+        self._or_in.append(committed[1:])
 
 
-class PrimaryBackupAdapter(EngineAdapter[PrimaryBackup, Settings]):
-    """The simulator adapter for primary-backup replication."""
+class PrimaryBackupSubject(Subject[PrimaryBackup, Settings]):
+    """See `Subject`."""
 
     name = "primary-backup"
     settings = SETTINGS
@@ -333,57 +293,58 @@ class PrimaryBackupAdapter(EngineAdapter[PrimaryBackup, Settings]):
         ("Ack",),
         ("NewView",),
         ("Commit",),
-        ("ViewLogMessage",),
-        ("ViewPreVote", "ViewPreVoteReply"),
-        ("Heartbeat",),
+        ("ViewPart",),
+        ("Canvass", "Support"),
+        ("Standing",),
         ("CatchUpReply",),
     )
-    proposal_kinds = ("Update",)
+    proposals = ("Update",)
 
-    def make_invariants(
-        self, nodes: Sequence[NodeId], model: ReferenceModel, application: Application, settings: Settings
+    def invariants(
+        self, nodes: Sequence[NodeId], model: Model, application: Application, settings: Settings
     ) -> PrimaryBackupInvariants:
-        """Create the primary-backup invariant checker."""
+        """Views and who holds what."""
         return PrimaryBackupInvariants(nodes, model, settings.mode)
 
-    def find_leader(self, engines: Mapping[NodeId, PrimaryBackup]) -> NodeId | None:
-        """Return the active primary with the highest view number, or None."""
+    def leader(self, engines: Mapping[NodeId, PrimaryBackup]) -> NodeId | None:
+        """The node that serves in the highest epoch."""
         serving = [(engine.round, node) for node, engine in engines.items() if engine.role == "primary"]
         return max(serving)[1] if serving else None
 
     def term(self, engine: PrimaryBackup) -> int:
-        """Return the engine's view number."""
+        """The epoch."""
         return engine.round
 
     def describe(self, engine: PrimaryBackup) -> str:
-        """Summarize the replica's role, view and log positions."""
+        """Role, view, how far it is."""
         return (
-            f"{engine.role} follows {engine.leader} view {engine.view.number} {engine.view.members} "
-            f"entered {engine.entered_view.number} adu {engine.adu} log end {engine.log.end}"
+            f"{engine.role} follows {engine.leader} view {engine.view.epoch} {engine.view.members} "
+            f"entered {engine.entered.epoch} adu {engine.adu} held to {engine.log.end}"
         )
 
-    def retained_bytes(self, engine: PrimaryBackup) -> tuple[int, int]:
-        """Return the sizes of the uncommitted and the committed entries in memory."""
-        entries, uncommitted = engine.log.entries, engine.log.entries.runs_after(engine.adu)
-        uncommitted_bytes = sum(len(entry.body) for entry in uncommitted)
-        return uncommitted_bytes, sum(len(entry.body) for entry in entries) - uncommitted_bytes
+    def kept_bytes(self, engine: PrimaryBackup) -> tuple[int, int]:
+        """What is held above and below the last committed slot."""
+        entries, ahead = engine.log.entries, engine.log.entries.above(engine.adu)
+        ahead_bytes = sum(len(entry.body) for entry in ahead)
+        return ahead_bytes, sum(len(entry.body) for entry in entries) - ahead_bytes
 
-    def recovery_bound_ms(self, settings: Settings) -> int:
-        """Return the time needed to replace the view log's leader and then the primary, with staggered takeovers."""
+    def election_ms(self, settings: Settings) -> int:
+        """A primary that is gone must be missed, then the leader of the view log; then a view is asked for, perhaps by
+        somebody who is late in the queue."""
         delay = DELAY_GROWTH_MAX * settings.delay_ms + settings.delay_ms
         return 2 * (delay + 10 * settings.phase1_ms) + 3 * settings.delay_ms
 
-    def generate_settings(self, rand: Callable[[], float]) -> Settings:
-        """Randomize the window and heartbeat interval."""
+    def draw_settings(self, rand: Callable[[], float]) -> Settings:
+        """Windows."""
         alpha = (1, 3, 8, 64, 64, 1024)[int(rand() * 6)]
         return msgspec.structs.replace(SETTINGS, alpha=alpha, heartbeat_ms=50 + int(rand() * 50))
 
-    def window_size(self, settings: Settings) -> int:
-        """Return the pipeline window, `alpha`."""
+    def window(self, settings: Settings) -> int:
+        """Alpha."""
         return settings.alpha
 
 
-def get_invariants(cluster: "SimCluster") -> PrimaryBackupInvariants:
-    """Return the invariant checker of a primary-backup cluster."""
+def evidence(cluster: "Cluster") -> PrimaryBackupInvariants:
+    """What is known of a cluster that runs primary-backup."""
     assert isinstance(cluster.invariants, PrimaryBackupInvariants)
     return cluster.invariants

@@ -1,29 +1,22 @@
-title: Picking the wrong vote
+title: Any old vote will do
 text:
-  - >-
-    Disabled rule: among the votes reported in phase 1, the proposer must pick the one with the highest round (vrnd).
-    Here it may pick any.
-  - >-
-    You control the network: each message waits until you deliver or drop it. This game is harder, and takes three
-    successive leaders.
-cluster: {manual_delivery: true, client_failover: false}
-actions: [request, kill, pause]
+  - "A rule is switched off: if a new leader hears of several votes, it takes the one from the highest round. Now it takes any of them."
+  - You are the network. Messages wait until you deliver them or lose them. This one is hard. You need three leaders.
+cluster: {network: true, asks_again: false}
+orders: [ask, kill, freeze]
 rule: any-vrnd
 tasks:
-  - instruction: >-
-      Violate agreement: get a second deposit proposed for a slot whose value is already chosen.
-    goal: {event: violation}
-    explanation: >-
-      The first deposit had one vote, and the second was chosen in a higher round. The third leader saw both and picked
-      the older one.
-    solution:
-      - request leader
-      - pause leader
+  - do: Make the nodes decide on two different deposits for the same slot.
+    done: {told: chosen in round}
+    then: The first deposit had one vote, and the second one had a majority. The third leader heard of both, and took the wrong one.
+    by:
+      - ask leader
+      - freeze leader
       - deliver Prepare
       - deliver Promise
-      - request leader
+      - ask leader
       - deliver Accept 1>2
-      - resume paused
-      - pause leader
+      - thaw frozen
+      - freeze leader
       - deliver Prepare 2>3
       - deliver Promise 3>2

@@ -1,4 +1,4 @@
-"""The twistd plugin for `paxosnode`. `ServiceMaker` imports the server lazily, so listing plugins is fast."""
+"""Tells twistd about `paxosnode`. One line, so that listing plugins imports nothing heavy."""
 
 from twisted.application.service import ServiceMaker
 
