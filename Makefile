@@ -91,20 +91,14 @@ PYTEST := $(BIN)/pytest --quiet --no-loadscope-reorder
 test: lint ## run before every commit: lint, types, unit tests, the simulator and a failover on each engine
 	@$(PYTEST) --tier=quick -n $(CPUS) --dist worksteal
 
-# The virtual lab and the containers spend much of their time waiting, so other tests run beside them.
-SUBMAKE_FLAGS := --no-print-directory --keep-going
+# The tiers run one at a time, because they share the checkout and each can saturate two cores.
 test-all: $(DEV) $(VENV)/.ansible $(VENV)/.lab ## make test and all other tiers (needs root and the tools that .ci/run installs)
-	@status=0; \
-	  $(MAKE) $(SUBMAKE_FLAGS) --jobs 2 --output-sync test-lab test-beside-lab || status=1; \
-	  $(MAKE) $(SUBMAKE_FLAGS) --jobs 2 --output-sync test-integration test-containers || status=1; \
-	  echo "test-all finished in $$SECONDS s with exit status $$status"; exit $$status
-
-.PHONY: test-beside-lab
-test-beside-lab:
-	@status=0; for target in test test-extended test-conda; do $(MAKE) $(SUBMAKE_FLAGS) $$target || status=1; done; exit $$status
+	@status=0; for target in test test-extended test-conda test-integration test-containers test-lab; do \
+	  $(MAKE) --no-print-directory $$target || status=1; \
+	done; echo "test-all finished in $$SECONDS s with exit status $$status"; exit $$status
 
 test-extended: $(DEV) $(VENV)/.ansible $(VENV)/.lab ## all mutants, long searches, alert rules and playbook checks
-	@nice $(PYTEST) --tier=extended -n $(CPUS) --dist worksteal --durations 5
+	@$(PYTEST) --tier=extended -n $(CPUS) --dist worksteal --durations 5
 
 test-integration: $(DEV) ## real processes, the documentation's examples, Prometheus and the browser
 	@$(PYTEST) --tier=integration -n $$(($(CPUS) + 1)) --dist loadfile --durations 5

@@ -64,7 +64,7 @@ def build(python: str, machine: str, out: Path, source: Path) -> dict[str, Any]:
         if known["stamp"] == stamp and (folder / known["archive"]).exists():
             return {**known, "archive": str(folder / known["archive"]), "changed": False}
     folder.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(prefix="release-", dir=folder) as name:
+    with tempfile.TemporaryDirectory(prefix="paxos-release-") as name:
         ours = _build_wheel(source, Path(name))
         commands = _commands(ours)
         root = Path(name) / "root"
