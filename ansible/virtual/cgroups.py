@@ -10,8 +10,8 @@ from pathlib import Path
 
 from virtual.plan import LabError, Machine
 
-BURIAL_S = 10.0
-"""Takes a few milliseconds."""
+EXIT_TIMEOUT_S = 180.0
+"""Maximum time for killed processes to exit. This usually takes milliseconds, but far longer on a busy host."""
 
 
 def enter(machine: Machine) -> None:
@@ -28,7 +28,7 @@ def remove(machine: Machine) -> None:
     Raises:
         LabError: a group is not empty and stays so.
     """
-    deadline = time.monotonic() + BURIAL_S
+    deadline = time.monotonic() + EXIT_TIMEOUT_S
     while groups := existing(machine):
         try:
             for group in groups:
